@@ -8,6 +8,7 @@
 
 mod attempts;
 mod baselines;
+mod cells;
 mod compare;
 mod counters;
 mod duplicate_increments;
@@ -40,14 +41,12 @@ mod write;
 mod writer;
 mod writers;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
+use std::collections::BTreeSet;
 
 use crate::ids::digest::Digest;
-use crate::structures::blocks::Blocks;
-use crate::values::cell::Cell;
 use attempts::RetryIndex;
 use baselines::DeletedTotals;
+use cells::{CellState, CellTable};
 use duplicate_increments::Repeats;
 use expiring_keys::ExpiringKeys;
 use expiry::Deadlines;
@@ -62,6 +61,7 @@ pub use crate::ids::ranges::{DotRange, DotRanges};
 pub use crate::wire::repair::Description;
 pub use attempts::RetriedRequest;
 pub use baselines::RemovedTotals;
+pub use cells::name_bytes;
 pub use compare::PeerMissing;
 pub use exact::StateDifference;
 pub use expiry::{ItemKey, TtlFormat};
@@ -82,9 +82,7 @@ pub use writer::SAVE_BLOCK;
 #[derive(Default)]
 pub struct Store {
     writers: Writers,
-    cells: Vec<CellState>,
-    cell_index: BTreeMap<Rc<Cell>, u32>,
-    free_cells: Vec<u32>,
+    cells: CellTable,
     cells_removed: u64,
     key_count: usize,
     table: EntryTable,
@@ -93,7 +91,7 @@ pub struct Store {
     inline_count: usize,
     /// The state digest, which is the sum of all writers' digests.
     root: Digest,
-    /// Total bytes of heap-allocated payloads and of the names and paths of cells.
+    /// Total bytes of heap-allocated payloads.
     string_bytes: usize,
     /// The number of checkpoints taken, plus 1. Changes are tagged with this version so that
     /// checkpoints can be incremental.
@@ -129,20 +127,6 @@ pub struct Store {
     pub removed_totals: RemovedTotals,
     /// Other writers' counter totals that this replica recently deleted. Not replicated.
     deleted_totals: DeletedTotals,
-}
-
-/// The index and cached values of a cell that has at least one live entry.
-struct CellState {
-    cell: Rc<Cell>,
-    /// Table slots of the cell's live entries, sorted by set element and then by dot.
-    entries: Blocks<u32>,
-    /// Number of this cell's entries that are stored inside their writer's `Writer` struct, and so
-    /// are not listed in `entries`.
-    inline_count: u32,
-    /// For counters, the sum of each writer's newest entry.
-    total: i128,
-    /// For counters, the number of entries that are superseded by a newer entry of the same writer.
-    outdated: usize,
 }
 
 /// A handle to a cell, valid until the store is next modified.

@@ -6,7 +6,7 @@ use crate::api::page::{KeyCursor, KeysPage, ValuesPage};
 use crate::api::response::{ApiResponse, RESPONSE_MAX_BYTES, item};
 use crate::api::summary::{RankingQuery, standing_members};
 use crate::error::RequestError;
-use crate::store::Store;
+use crate::store::{Store, name_bytes};
 use crate::types::ranking::Scored;
 use crate::types::{self, collection, paging};
 use crate::values::cell::{Cell, DataType};
@@ -138,7 +138,8 @@ fn detailed(store: &Store, Cell { name, key_type, .. }: &Cell) -> String {
     let page = paging::read_first(store, name, *key_type, PREVIEW_MAX_BYTES);
     let value = page.json.filter(|json| page.next.is_none() && json.len() <= PREVIEW_MAX_BYTES);
     let mut item = item(name, *key_type, value.as_deref(), types::expires_at(store, name, *key_type));
-    let bytes: usize = store.cells_of_key(name, *key_type).map(|(_, found)| store.bytes_of_cell(found)).sum();
+    let cells: usize = store.cells_of_key(name, *key_type).map(|(_, found)| store.bytes_of_cell(found)).sum();
+    let bytes = name_bytes(name) + cells;
     item.insert_str(item.len() - 1, &format!(r#","bytes":{bytes}"#));
     if collection::is_collection(*key_type) {
         item.insert_str(item.len() - 1, &format!(r#","size":{}"#, collection::size(store, name, *key_type)));

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::response::ApiResponse;
 use super::{page, query};
 use crate::error::RequestError;
-use crate::store::Store;
+use crate::store::{Store, name_bytes};
 use crate::values::cell::{Cell, DataType};
 
 /// Characters that separate the levels of a hierarchical key name.
@@ -77,7 +77,7 @@ fn keys<'s>(store: &'s Store, prefix: &'s str) -> impl Iterator<Item = KeyMemory
     let mut cells = cells.take_while(move |(cell, _)| cell.name.starts_with(prefix)).peekable();
     let all = std::iter::from_fn(move || {
         let (first, _) = *cells.peek()?;
-        let (mut bytes, mut has_value) = (0, false);
+        let (mut bytes, mut has_value) = (name_bytes(&first.name), false);
         let is_same_key = |cell: &Cell| (&cell.name, cell.key_type) == (&first.name, first.key_type);
         while let Some((cell, found)) = cells.next_if(|(cell, _)| is_same_key(cell)) {
             bytes += store.bytes_of_cell(found);

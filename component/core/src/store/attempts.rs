@@ -47,7 +47,7 @@ impl Store {
     /// duplicate of the new record at `place` would be adjacent to it. If an adjacent record may
     /// have the same key, the key is queued for deduplication.
     pub(super) fn note_request(&mut self, cell: CellRef, place: BlockPosition, payload: &[u8]) {
-        let index = &self.cells[cell.0 as usize].entries;
+        let index = &self.cells[cell.0].entries;
         let neighbours = [index.range(index.start(), place).next_back(), index.get(place)];
         if neighbours.into_iter().flatten().any(|slot| request::may_share_key(self.entry(slot).payload, payload)) {
             self.retries.due.extend(Recorded::parse(payload).map(|Recorded(key, ..)| key));
@@ -79,7 +79,7 @@ impl Store {
     pub(super) fn note_for_retries(&mut self, cell: u32, (writer, seq): (u32, u64), payload: &[u8], is_removed: bool) {
         if !self.retries.attempts.is_empty() {
             let dot = Dot { writer: self.writers.get(writer).id(), seq: Seq(seq) };
-            self.retries.note(&self.cells[cell as usize].cell, dot, payload, is_removed);
+            self.retries.note(&self.cells[cell].cell, dot, payload, is_removed);
         }
     }
 

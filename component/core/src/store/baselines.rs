@@ -106,7 +106,7 @@ impl Store {
     /// Records that `entry` is about to be removed without replacement, if it is a counter total of
     /// the local writer.
     pub(super) fn note_removal(&mut self, entry: EntryRef) {
-        let cell = &self.cells[self.entry(entry.0).cell as usize].cell;
+        let cell = &self.cells[self.entry(entry.0).cell].cell;
         let is_own_total = cell.leaf.is_counter() && self.removed_totals.writer == Some(self.dot(entry).writer);
         if is_own_total && !self.removed_totals.is_full() {
             self.removed_totals.cells.insert(cell.hash());
@@ -149,7 +149,7 @@ impl Store {
         if self.baseline_count == 0 && self.repeats.is_empty() && self.sums.is_unused() {
             return self.total(counter);
         }
-        let cell = &self.cells[counter.0 as usize].cell;
+        let cell = &self.cells[counter.0].cell;
         let folded: i128 = self.effective_sums(cell).iter().map(|sum| sum.totals - sum.deducted).sum();
         let count = self.total(counter) + folded - self.deductions(cell).values().sum::<i128>();
         // A grow-only counter must not read as negative. That could happen briefly if a writer

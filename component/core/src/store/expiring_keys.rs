@@ -113,7 +113,7 @@ impl Store {
 
     /// Schedules a review of an item that gained or lost a value, if its key has a TTL.
     pub(super) fn note_key_change(&mut self, cell: u32, payload: &[u8]) {
-        let cell = &*self.cells[cell as usize].cell;
+        let cell = &self.cells[cell].cell;
         let id = name_and_type(cell);
         if let Some(state) = self.expiring_keys.states.get_mut(&id).filter(|_| cell.has_value()) {
             state.survivors.note_change(cell);

@@ -89,7 +89,7 @@ impl Store {
             let (cell, payload) = (entry.cell, entry.payload.clone());
             self.report_change(cell, &payload);
             if !self.note_key_metadata(EntryRef(slot)) {
-                self.expiring_keys.note_expired_item(&self.cells[cell as usize].cell);
+                self.expiring_keys.note_expired_item(&self.cells[cell].cell);
             }
         }
     }

@@ -19,7 +19,7 @@ impl Store {
     /// Nearest first, removing or adding n fields takes O(n log n) steps.
     fn siblings<'s>(&'s self, cell: &'s Cell) -> impl Iterator<Item = &'s Cell> {
         let is_sibling = |other: &&Cell| (other.key_type, &other.name) == (cell.key_type, &cell.name);
-        let before = self.cell_index.range::<Cell, _>(..cell).rev().map(|(other, _)| &**other);
+        let before = self.cells.descending_below(cell).map(|index| &self.cells[index].cell);
         let after = self.cells_from(cell).map(|(other, _)| other);
         let (mut before, mut after) = (before.take_while(is_sibling), after.take_while(is_sibling));
         let pairs = std::iter::repeat_with(move || [after.next(), before.next()]);

@@ -4,8 +4,6 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
-use std::rc::Rc;
 
 use super::live::{INLINE, LiveRef};
 use super::table::{Entry, EntryView};
@@ -13,7 +11,7 @@ use super::{CellRef, CellState, EntryRef, Store};
 use crate::ids::digest::Digest;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
-use crate::structures::blocks::{BlockPosition, Blocks};
+use crate::structures::blocks::BlockPosition;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::{Payload, dependency, request, total};
 
@@ -50,10 +48,9 @@ impl JoinStats {
 }
 
 /// Estimated size of a compact writer in bytes, for [`Store::bytes`]. The next constants estimate a
-/// heap-allocated writer, a cell without its strings, and an entry including its index slots.
+/// heap-allocated writer and an entry including its index slots.
 const WRITER_BYTES: usize = 34;
 const FULL_WRITER_BYTES: usize = 160;
-pub(super) const CELL_BYTES: usize = 192;
 pub(super) const ENTRY_BYTES: usize = 60;
 
 impl Store {
@@ -95,7 +92,7 @@ impl Store {
     /// Estimates the memory used by the state in bytes, from the numbers of entries, cells and
     /// writers.
     pub fn bytes(&self) -> usize {
-        self.table.len() * ENTRY_BYTES + self.cell_index.len() * CELL_BYTES + self.writer_bytes() + self.string_bytes
+        self.table.len() * ENTRY_BYTES + self.cells.bytes() + self.writer_bytes() + self.string_bytes
     }
 
     /// Returns the part of [`Self::bytes`] used by the causal context.
@@ -104,10 +101,10 @@ impl Store {
     }
 
     /// Returns the heap bytes of the structures that can be measured exactly: the entry table, the
-    /// sorted indexes, the causal context and the strings.
+    /// sorted indexes, the causal context and the payloads.
     pub fn heap_bytes(&self) -> usize {
         self.table.heap_bytes()
-            + self.cells.iter().map(|cell| cell.entries.heap_bytes()).sum::<usize>()
+            + self.cells.iter().map(|cell| self.cells[cell].entries.heap_bytes()).sum::<usize>()
             + self.writers.heap_bytes()
             + self.string_bytes
     }
@@ -179,13 +176,15 @@ impl Store {
 
     /// Looks up a cell. Returns `None` if it has no live entries.
     pub fn find(&self, cell: &Cell) -> Option<CellRef> {
-        self.cell_index.get(cell).copied().map(CellRef)
+        self.cells.find(cell).map(CellRef)
     }
 
     /// Iterates in order over all non-empty cells that are greater than or equal to `from`.
     pub fn cells_from<'s>(&'s self, from: &Cell) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
-        let range = self.cell_index.range::<Cell, _>((Bound::Included(from), Bound::Unbounded));
-        range.map(|(cell, index)| (&**cell, CellRef(*index))).inspect(|_| self.scans.visit())
+        self.cells
+            .ascending_from(from)
+            .map(|index| (&self.cells[index].cell, CellRef(index)))
+            .inspect(|_| self.scans.visit())
     }
 
     /// Iterates in order over the cells of one key, including metadata cells. A map has a cell for
@@ -206,7 +205,7 @@ impl Store {
 
     /// Iterates over the live entries of a cell. Entries of a set are ordered by element.
     pub fn entries(&self, cell: CellRef) -> impl DoubleEndedIterator<Item = EntryRef> + '_ {
-        self.cells[cell.0 as usize]
+        self.cells[cell.0]
             .entries
             .iter()
             .chain(self.inline_entries(cell.0))
@@ -216,7 +215,7 @@ impl Store {
 
     /// Returns the number of live entries in a cell.
     pub fn entry_count_of(&self, cell: CellRef) -> usize {
-        let state = &self.cells[cell.0 as usize];
+        let state = &self.cells[cell.0];
         state.entries.len() + state.inline_count as usize
     }
 
@@ -233,7 +232,7 @@ impl Store {
 
     /// Iterates over the live entries of a set whose element is greater than or equal to `least`.
     pub fn entries_from<'s>(&'s self, cell: CellRef, least: &[u8]) -> impl Iterator<Item = EntryRef> + use<'s> {
-        let entries = &self.cells[cell.0 as usize].entries;
+        let entries = &self.cells[cell.0].entries;
         entries.range(self.element_position(cell, least), entries.end()).map(EntryRef).inspect(|_| self.scans.visit())
     }
 
@@ -251,12 +250,12 @@ impl Store {
 
     /// Returns the cell that a handle refers to.
     pub fn cell_at(&self, cell: CellRef) -> &Cell {
-        &self.cells[cell.0 as usize].cell
+        &self.cells[cell.0].cell
     }
 
     /// Returns the cell that contains `entry`.
     pub fn cell_of(&self, entry: EntryRef) -> &Cell {
-        &self.cells[self.entry(entry.0).cell as usize].cell
+        &self.cells[self.entry(entry.0).cell].cell
     }
 
     /// Works like [`Self::entries_of_element`], but starts at the known position of the element
@@ -267,7 +266,7 @@ impl Store {
         element: &'a [u8],
         place: BlockPosition,
     ) -> impl Iterator<Item = EntryRef> + 'a {
-        let state = &self.cells[cell.0 as usize];
+        let state = &self.cells[cell.0];
         let leaf = state.cell.leaf;
         state
             .entries
@@ -279,7 +278,7 @@ impl Store {
     /// Returns the position of the first entry with `element` in a set's index, or the position
     /// where it would be inserted.
     pub(super) fn element_position(&self, cell: CellRef, element: &[u8]) -> BlockPosition {
-        let state = &self.cells[cell.0 as usize];
+        let state = &self.cells[cell.0];
         let of_slot = |slot: &u32| compare(state.cell.leaf.element(&self.table.get(*slot).payload), element);
         // Never return `Equal`, so that the binary search finds the lower bound of the matching
         // entries.
@@ -303,7 +302,7 @@ impl Store {
 
     /// Returns the cached sum of each writer's newest total in a counter cell.
     pub fn total(&self, cell: CellRef) -> i128 {
-        self.cells[cell.0 as usize].total
+        self.cells[cell.0].total()
     }
 
     /// Returns the payload of `entry`.
@@ -323,7 +322,7 @@ impl Store {
         // An entry stored inside the writer's struct is not in its cell's index. Move it there
         // first, since it can affect the insertion position.
         self.move_to_table(writer);
-        let state = &self.cells[cell as usize];
+        let state = &self.cells[cell];
         match self.place(state, state.cell.leaf.element(&payload), writer, seq) {
             Err(place) => self.link_at(place, writer, cell, seq, payload),
             Ok(_) => panic!("cannot insert the entry: its cell already has an entry with the same dot"),
@@ -334,14 +333,14 @@ impl Store {
     pub(super) fn link_at(&mut self, place: BlockPosition, writer: u32, cell: u32, seq: u64, payload: Payload) {
         self.move_to_table(writer);
         self.string_bytes += payload.heap_bytes();
-        let state = &self.cells[cell as usize];
+        let state = &self.cells[cell];
         let leaf = state.cell.leaf;
         if leaf.is_counter() {
             let contribution = self.contribution(state, place, state.entries.get(place), writer, &payload);
-            self.cells[cell as usize].total += contribution.amount;
-            self.cells[cell as usize].outdated += usize::from(!contribution.is_only);
-            self.deleted_totals.note_arrival(&self.cells[cell as usize].cell, self.writers.get(writer).id());
-            self.sums.note_total(&self.cells[cell as usize].cell, self.writers.get(writer).id());
+            self.cells[cell].add_to_total(contribution.amount);
+            self.cells[cell].outdated += u32::from(!contribution.is_only);
+            self.deleted_totals.note_arrival(&self.cells[cell].cell, self.writers.get(writer).id());
+            self.sums.note_total(&self.cells[cell].cell, self.writers.get(writer).id());
         } else if leaf == DataType::Fold {
             self.note_fold(cell, &payload);
         } else if leaf == DataType::Repeat {
@@ -354,10 +353,10 @@ impl Store {
         let slot = self.table.insert(Entry { payload, writer, cell, seq });
         self.fold_count += usize::from(leaf == DataType::Fold);
         self.baseline_count += usize::from(leaf == DataType::Baseline);
-        if dependency::is_cell(&self.cells[cell as usize].cell) {
+        if dependency::is_cell(&self.cells[cell].cell) {
             self.unmet_dependencies.insert(slot);
         }
-        self.cells[cell as usize].entries.insert_at(place, slot);
+        self.cells[cell].entries.insert_at(place, slot);
         self.writers.get_mut(writer).insert_live(LiveRef::new(seq, slot), self.save_version);
         if leaf == DataType::Expiry {
             self.index_deadline(slot);
@@ -368,15 +367,13 @@ impl Store {
     /// empty.
     pub(super) fn unlink(&mut self, slot: u32) -> Entry {
         let entry = self.unlink_keeping_cell(slot);
-        let state = &self.cells[entry.cell as usize];
+        let state = &self.cells[entry.cell];
         if state.entries.is_empty() && state.inline_count == 0 {
-            let cell = state.cell.clone();
-            self.string_bytes -= cell.text_bytes();
-            self.cell_index.remove(&cell);
-            self.free_cells.push(entry.cell);
+            self.cells.remove(entry.cell);
+            let cell = &self.cells[entry.cell].cell;
             self.cells_removed += 1;
             self.generation_count -= usize::from(cell.generation > 0);
-            if cell.has_value() && !self.has_other_cells(&cell) {
+            if cell.has_value() && !self.has_other_cells(cell) {
                 self.key_count -= 1;
             }
         }
@@ -393,20 +390,20 @@ impl Store {
         };
         let entry = self.table.get(slot);
         let (writer, cell, seq) = (entry.writer, entry.cell, entry.seq);
-        let state = &self.cells[cell as usize];
+        let state = &self.cells[cell];
         let leaf = state.cell.leaf;
         let place = self.place(state, leaf.element(&entry.payload), writer, seq).unwrap_or_else(|_| missing());
         if leaf.is_counter() {
             let next = state.entries.range(place, state.entries.end()).nth(1);
             let contribution = self.contribution(state, place, next, writer, &entry.payload);
-            self.cells[cell as usize].total -= contribution.amount;
-            self.cells[cell as usize].outdated -= usize::from(!contribution.is_only);
+            self.cells[cell].add_to_total(-contribution.amount);
+            self.cells[cell].outdated -= u32::from(!contribution.is_only);
         }
         if leaf == DataType::Expiry {
             self.unmet_dependencies.remove(&slot);
             self.forget_deadline(slot);
         } else if leaf == DataType::Repeat {
-            self.repeats.remove(&self.cells[cell as usize].cell, &entry.payload);
+            self.repeats.remove(&self.cells[cell].cell, &entry.payload);
         }
         self.fold_count -= usize::from(leaf == DataType::Fold);
         self.baseline_count -= usize::from(leaf == DataType::Baseline);
@@ -417,7 +414,7 @@ impl Store {
         self.string_bytes -= entry.payload.heap_bytes();
         self.touch(cell, &entry.payload);
         self.note_for_retries(cell, (writer, seq), &entry.payload, true);
-        self.cells[cell as usize].entries.remove_at(place);
+        self.cells[cell].entries.remove_at(place);
         let removed = self.writers.get_mut(writer).remove_live(seq, self.save_version);
         assert_eq!(
             removed.slot(writer),
@@ -519,7 +516,7 @@ impl Store {
     /// Returns the slot of a writer's newest table entry in a counter cell with a sequence number
     /// below `seq`.
     fn counter_entry_before(&self, cell: u32, writer: u32, seq: u64) -> Option<u32> {
-        let state = &self.cells[cell as usize];
+        let state = &self.cells[cell];
         let next = self.place(state, &[], writer, seq).unwrap_or_else(|place| place);
         let newest = state.entries.range(state.entries.start(), next).next_back();
         newest.filter(|slot| self.table.get(*slot).writer == writer)
@@ -535,25 +532,11 @@ impl Store {
 
     /// Adds a cell that is not in the store yet, and returns its index.
     pub(super) fn add_cell(&mut self, cell: &Cell) -> u32 {
-        self.string_bytes += cell.text_bytes();
         if cell.has_value() && !self.has_other_cells(cell) {
             self.key_count += 1;
         }
         self.generation_count += usize::from(cell.generation > 0);
-        let cell = Rc::new(cell.clone());
-        let state = CellState { cell: cell.clone(), entries: Blocks::new(), inline_count: 0, total: 0, outdated: 0 };
-        let index = match self.free_cells.pop() {
-            Some(index) => {
-                self.cells[index as usize] = state;
-                index
-            }
-            None => {
-                self.cells.push(state);
-                (self.cells.len() - 1) as u32
-            }
-        };
-        self.cell_index.insert(cell, index);
-        index
+        self.cells.insert(cell)
     }
 
     /// Asserts all invariants of the store with a full scan. Intended for tests.
@@ -580,14 +563,14 @@ impl Store {
             "the number of entries indexed by writer differs from the store's entry count"
         );
         let mut in_cells = 0;
-        for (cell, index) in &self.cell_index {
-            let state = &self.cells[*index as usize];
-            assert_eq!(*cell, state.cell, "cell_index maps a cell to the state of a different cell");
-            let entries = || self.entries(CellRef(*index)).map(|entry| self.entry(entry.0));
+        self.cells.assert_invariants();
+        for index in self.cells.iter() {
+            let state @ CellState { cell, .. } = &self.cells[index];
+            let entries = || self.entries(CellRef(index)).map(|entry| self.entry(entry.0));
             assert!(entries().next().is_some(), "empty cells are removed");
             assert_eq!(
                 entries().count(),
-                self.entry_count_of(CellRef(*index)),
+                self.entry_count_of(CellRef(index)),
                 "a cell's entry count differs from the number of entries in the cell"
             );
             in_cells += entries().count();
@@ -608,13 +591,13 @@ impl Store {
             if cell.leaf.is_counter() {
                 assert_eq!(
                     entries().count() - newest.len(),
-                    state.outdated,
+                    state.outdated as usize,
                     "a counter's cached count of superseded entries is wrong"
                 );
             }
             assert_eq!(
                 newest.values().sum::<i128>(),
-                state.total,
+                state.total(),
                 "a counter's cached total differs from the sum of each writer's newest entry"
             );
         }
@@ -625,8 +608,13 @@ impl Store {
         );
         self.assert_deadlines();
         self.assert_records();
-        let keys: BTreeSet<_> =
-            self.cell_index.keys().filter(|cell| cell.has_value()).map(|cell| (&cell.name, cell.key_type)).collect();
+        let keys: BTreeSet<_> = self
+            .cells
+            .iter()
+            .map(|index| &self.cells[index].cell)
+            .filter(|cell| cell.has_value())
+            .map(|cell| (&cell.name, cell.key_type))
+            .collect();
         assert_eq!(keys.len(), self.key_count, "the keys are counted");
     }
 }

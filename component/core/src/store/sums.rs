@@ -52,7 +52,7 @@ impl Store {
     pub(super) fn note_fold(&mut self, cell: u32, payload: &[u8]) {
         if let Ok(Fold::CounterSum(sum)) = Fold::parse(payload) {
             self.sums.newest = self.sums.newest.max(sum.anchor.rank());
-            self.sums.to_check.insert(Cell { leaf: sum.leaf, ..(*self.cells[cell as usize].cell).clone() });
+            self.sums.to_check.insert(Cell { leaf: sum.leaf, ..self.cells[cell].cell.clone() });
         } else {
             self.retired.is_outdated = true;
         }
@@ -117,9 +117,9 @@ impl Store {
             let writers = self.writers.iter().filter(|(_, writer)| writer.id().rank() < until);
             let entries =
                 writers.flat_map(|(index, writer)| writer.live().map(move |live| self.entry(live.slot(index))));
-            entries.filter(|entry| self.cells[entry.cell as usize].cell.leaf.is_counter())
+            entries.filter(|entry| self.cells[entry.cell].cell.leaf.is_counter())
         };
-        let mut first_writers = vec![None; self.cells.len()];
+        let mut first_writers = vec![None; self.cells.number_end()];
         let mut counters: BTreeMap<u32, BTreeSet<(Rank, WriterId)>> = BTreeMap::new();
         for entry in totals() {
             let first = *first_writers[entry.cell as usize].get_or_insert(entry.writer);
@@ -128,7 +128,7 @@ impl Store {
                 counters.entry(entry.cell).or_default().extend(both.map(|writer| (writer.rank(), writer)));
             }
         }
-        let cell = |index: u32| (*self.cells[index as usize].cell).clone();
+        let cell = |index: u32| self.cells[index].cell.clone();
         counters.into_iter().map(|(index, all)| (cell(index), all.into_iter().map(|(_, it)| it).collect())).collect()
     }
 

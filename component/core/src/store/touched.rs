@@ -39,7 +39,7 @@ pub struct ChangeFeed {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CellChange {
     /// The changed cell, which may no longer exist in the store.
-    pub cell: Rc<Cell>,
+    pub cell: Cell,
     /// The changed element if the cell is a set, and empty otherwise.
     pub element: Vec<u8>,
 }
@@ -59,13 +59,13 @@ impl Store {
     /// Reports to views, triggers and watches that the value of a key may have changed.
     #[inline]
     pub(super) fn report_change(&mut self, cell: u32, payload: &[u8]) {
-        let changed = &self.cells[cell as usize].cell;
+        let changed = &self.cells[cell].cell;
         if changed.leaf == DataType::Catalog || (self.feed.has_keys && !holds_records(changed)) {
             let element = changed.leaf.element(payload);
             // An entry that stores a TTL prefixes the set element with one byte for the data type.
             // Skip that byte.
             let element = if changed.leaf == DataType::Expiry { &element[1..] } else { element };
-            self.feed.changes.insert(CellChange { cell: Rc::clone(changed), element: element.to_vec() });
+            self.feed.changes.insert(CellChange { cell: changed.clone(), element: element.to_vec() });
         }
         if self.touched.0.is_some() {
             self.note_touched(cell);
@@ -75,7 +75,7 @@ impl Store {
     #[cold]
     fn note_touched(&mut self, cell: u32) {
         let Some(ChangedKeys::Some(names)) = &mut self.touched.0 else { return };
-        let name = &self.cells[cell as usize].cell.name;
+        let name = &self.cells[cell].cell.name;
         if !names.contains(name) {
             names.insert(Rc::clone(name));
         }

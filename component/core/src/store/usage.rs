@@ -2,7 +2,8 @@
 
 use serde::Serialize;
 
-use super::state::{CELL_BYTES, ENTRY_BYTES};
+use super::cells::cell_bytes;
+use super::state::ENTRY_BYTES;
 use super::{CellRef, Store};
 use crate::values::cell::DataType;
 
@@ -30,12 +31,12 @@ impl Store {
         StoreUsage { data: self.bytes() - sequenced_keys - caller_keys - writers, sequenced_keys, caller_keys, writers }
     }
 
-    /// Estimates the memory used by a cell and its entries, in time linear in the number of
-    /// entries.
+    /// Estimates the memory used by a cell and its entries, without the key's name. Takes time
+    /// linear in the number of entries.
     pub fn bytes_of_cell(&self, cell: CellRef) -> usize {
-        let state = &self.cells[cell.0 as usize];
+        let state = &self.cells[cell.0];
         let entries = state.entries.iter().map(|slot| ENTRY_BYTES + self.table.get(slot).payload.heap_bytes());
-        CELL_BYTES + state.cell.text_bytes() + entries.sum::<usize>()
+        cell_bytes(&state.cell) + entries.sum::<usize>()
     }
 
     /// Returns whether a key has more than `LARGE_ENTRIES` entries. Stops counting at that limit,

@@ -180,7 +180,7 @@ struct ChunkCells {
 impl ChunkCells {
     fn number(&mut self, store: &Store, cell: u32) -> u32 {
         *self.numbers.entry(cell).or_insert_with(|| {
-            self.cells.push((*store.cells[cell as usize].cell).clone());
+            self.cells.push(store.cells[cell].cell.clone());
             (self.cells.len() - 1) as u32
         })
     }
@@ -229,7 +229,7 @@ impl PieceSizer<'_> {
     }
 
     fn cost(&self, cell: u32, payload_bytes: usize) -> usize {
-        let cell_text = (!self.cells.contains(&cell)).then(|| &*self.store.cells[cell as usize].cell);
+        let cell_text = (!self.cells.contains(&cell)).then(|| &self.store.cells[cell].cell);
         entry_wire_bytes(cell_text, payload_bytes)
     }
 }

@@ -2,7 +2,6 @@
 //! to peers.
 
 use std::collections::BTreeSet;
-use std::rc::Rc;
 
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
@@ -77,7 +76,7 @@ pub struct CounterChange {
 
 enum UndoEntry {
     Put(Dot),
-    Dropped { dot: Dot, cell: Rc<Cell>, payload: Payload },
+    Dropped { dot: Dot, cell: Cell, payload: Payload },
 }
 
 /// The error for a write that would exceed the store's size limit. Nothing was written.
@@ -131,7 +130,7 @@ impl<'s> Write<'s> {
     /// Starts a new piece of the delta before the entry with `dot` is removed, if the current piece
     /// is full. Never splits between one writer's entries in a counter, or between those entries
     /// and the counter's metadata.
-    fn split_before(&mut self, dot: Dot, cell: &Rc<Cell>) {
+    fn split_before(&mut self, dot: Dot, cell: &Cell) {
         let is_same_total = |undo: &UndoEntry| matches!(undo, UndoEntry::Dropped { dot: last, cell: other, .. } if last.writer == dot.writer && other == cell);
         if self.wire_bytes > self.piece_bytes
             && (cell.has_value() || cell.leaf == DataType::Expiry)
@@ -226,8 +225,7 @@ impl<'s> Write<'s> {
         }
         let removed = self.store.unlink_keeping_cell(former.0);
         self.cover_dot(dot);
-        let shared = Rc::clone(&self.store.cells[removed.cell as usize].cell);
-        self.undo.push(UndoEntry::Dropped { dot, cell: shared, payload: removed.payload });
+        self.undo.push(UndoEntry::Dropped { dot, cell: cell.clone(), payload: removed.payload });
         let (writer_index, dot) = self.next_dot();
         self.store.link(writer_index, removed.cell, dot.seq.0, Payload::from(payload));
         self.note_put(removed.cell, cell, payload, dot);
@@ -244,7 +242,7 @@ impl<'s> Write<'s> {
     /// Returns the size of the same item's entry, if this transaction has just removed one.
     fn replaced_bytes(&self, cell: &Cell, payload: &[u8]) -> Option<usize> {
         let dropped = self.undo.iter().rev().map_while(|undo| match undo {
-            UndoEntry::Dropped { cell, payload, .. } => Some((&**cell, payload)),
+            UndoEntry::Dropped { cell, payload, .. } => Some((cell, payload)),
             UndoEntry::Put(_) => None,
         });
         let same = dropped.filter(|it| it.0 == cell && cell.leaf.element(it.1) == cell.leaf.element(payload));
@@ -261,7 +259,7 @@ impl<'s> Write<'s> {
     pub fn drop_entry(&mut self, entry: EntryRef) {
         let dot = self.store.dot(entry);
         let index = self.store.entry(entry.0).cell;
-        let cell = Rc::clone(&self.store.cells[index as usize].cell);
+        let cell = self.store.cells[index].cell.clone();
         self.split_before(dot, &cell);
         let removed = self.store.unlink(entry.0);
         self.cover_dot(dot);
@@ -269,7 +267,7 @@ impl<'s> Write<'s> {
             // An entry that this transaction both added and removed is not sent, so subtract its
             // size.
             let is_cell_removed = self.store.find(&cell).is_none() && self.cells.remove(&index);
-            self.wire_bytes -= entry_wire_bytes(is_cell_removed.then_some(&*cell), removed.payload.len());
+            self.wire_bytes -= entry_wire_bytes(is_cell_removed.then_some(&cell), removed.payload.len());
         }
         self.undo.push(UndoEntry::Dropped { dot, cell, payload: removed.payload });
     }
@@ -391,8 +389,7 @@ impl<'s> Write<'s> {
     pub fn dropped_values(&self) -> impl Iterator<Item = (Dot, &Cell, &[u8])> {
         self.undo.iter().filter_map(|undo| match undo {
             UndoEntry::Dropped { dot, cell, payload } if !self.has_created(*dot) && !cell.leaf.is_counter() => {
-                (cell.has_value() || cell.leaf == DataType::Catalog)
-                    .then(|| (*dot, &**cell, cell.leaf.element(payload)))
+                (cell.has_value() || cell.leaf == DataType::Catalog).then(|| (*dot, cell, cell.leaf.element(payload)))
             }
             UndoEntry::Dropped { .. } | UndoEntry::Put(_) => None,
         })
@@ -402,7 +399,7 @@ impl<'s> Write<'s> {
     /// expiry cells.
     pub(super) fn dropped_ttl_metadata(&self) -> impl Iterator<Item = (&Cell, &[u8])> {
         self.undo.iter().filter_map(|undo| match undo {
-            UndoEntry::Dropped { cell, payload, .. } if cell.leaf == DataType::Expiry => Some((&**cell, &**payload)),
+            UndoEntry::Dropped { cell, payload, .. } if cell.leaf == DataType::Expiry => Some((cell, &**payload)),
             UndoEntry::Dropped { .. } | UndoEntry::Put(_) => None,
         })
     }
@@ -480,7 +477,7 @@ impl<'s> Write<'s> {
                 && !self.writer.is_for_folding()
             {
                 let total = Baseline { leaf: cell.leaf, up_to: dot, total: total::amount(cell.leaf, &payload) };
-                self.store.deleted_totals.insert(Rc::unwrap_or_clone(cell), total);
+                self.store.deleted_totals.insert(cell, total);
             }
         }
         let last = WritePiece { dots: std::mem::take(&mut self.context), wire_bytes };

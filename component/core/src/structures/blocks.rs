@@ -167,6 +167,33 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         self.search_block(number, order)
     }
 
+    /// Works like `search`, but returns `None` unless the result lies within a few elements of
+    /// `hint`, which may be a stale position.
+    pub fn search_beside(
+        &self,
+        hint: BlockPosition,
+        mut order: impl FnMut(&T) -> Ordering,
+    ) -> Option<Result<BlockPosition, BlockPosition>> {
+        const STEPS: usize = 4;
+        let number = hint.block().min(self.block_count() - 1);
+        let (block, at) = (self.block(number), |index| BlockPosition::new(number, index));
+        let (mut index, mut previous) = (hint.index().min(block.len().checked_sub(1)?), Ordering::Equal);
+        for _ in 0..STEPS {
+            let current = order(&block[index]);
+            match (current, previous) {
+                (Ordering::Equal, _) => return Some(Ok(at(index))),
+                (Ordering::Less, Ordering::Greater) => return Some(Err(at(index + 1))),
+                (Ordering::Greater, Ordering::Less) => return Some(Err(at(index))),
+                (Ordering::Less, _) if index + 1 < block.len() => index += 1,
+                (Ordering::Less, _) => return (number + 1 == self.block_count()).then(|| Err(at(block.len()))),
+                (Ordering::Greater, _) if index > 0 => index -= 1,
+                (Ordering::Greater, _) => return (number == 0).then(|| Err(at(0))),
+            }
+            previous = current;
+        }
+        None
+    }
+
     /// Returns the last block in `among` whose first element is not greater than the target, or the
     /// first block if there is none.
     fn block_of(&self, among: Range<usize>, order: &mut impl FnMut(&T) -> Ordering) -> usize {

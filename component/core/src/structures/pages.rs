@@ -20,13 +20,18 @@ impl<T> Default for Pages<T> {
 }
 
 impl<T> Pages<T> {
+    /// Creates a list whose first page grows like a `Vec`, so that a short list stays small.
+    pub fn small() -> Self {
+        Self { pages: vec![Vec::new()] }
+    }
+
     pub fn len(&self) -> usize {
         self.pages.last().map_or(0, |last| (self.pages.len() - 1) * PAGE + last.len())
     }
 
     pub fn push(&mut self, element: T) -> u32 {
         let index = self.len();
-        if index.is_multiple_of(PAGE) {
+        if index == self.pages.len() * PAGE {
             self.pages.push(Vec::with_capacity(PAGE));
         }
         self.pages.last_mut().expect("a page with free space exists").push(element);

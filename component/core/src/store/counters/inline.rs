@@ -18,13 +18,13 @@ impl Store {
         let Self { writers, table, cells, .. } = self;
         let count = |slot| {
             let entry = table.get(slot);
-            cells[entry.cell as usize].cell.leaf.is_counter().then(|| (entry.cell, entry.payload.clone()))
+            cells[entry.cell].cell.leaf.is_counter().then(|| (entry.cell, entry.payload.clone()))
         };
         if let Some(slot) = writers.get_mut(writer).move_inline(count) {
             let Entry { cell, seq, .. } = *self.table.get(slot);
-            let place = self.place(&self.cells[cell as usize], &[], writer, seq).unwrap_or_else(|_| missing());
+            let place = self.place(&self.cells[cell], &[], writer, seq).unwrap_or_else(|_| missing());
             self.table.remove(slot);
-            let state = &mut self.cells[cell as usize];
+            let state = &mut self.cells[cell];
             state.entries.remove_at(place);
             state.inline_count += 1;
             self.inline_count += 1;
@@ -37,9 +37,9 @@ impl Store {
         let (cell, seq, payload) = self.writers.get(writer).inline_entry()?;
         let slot = self.table.insert(Entry { payload: payload.into(), writer, cell, seq });
         let place = self
-            .place(&self.cells[cell as usize], &[], writer, seq)
+            .place(&self.cells[cell], &[], writer, seq)
             .expect_err("an entry stored inline in its writer must not also be in its cell's index");
-        let state = &mut self.cells[cell as usize];
+        let state = &mut self.cells[cell];
         state.entries.insert_at(place, slot);
         state.inline_count -= 1;
         self.inline_count -= 1;
@@ -50,7 +50,7 @@ impl Store {
     /// Iterates over the slots of a counter's entries that are stored inline in writer records.
     /// This scans all writers, which is acceptable because reads use the cached sum instead.
     pub(in crate::store) fn inline_entries(&self, cell: u32) -> impl DoubleEndedIterator<Item = u32> + '_ {
-        let some = (self.cells[cell as usize].inline_count > 0).then(|| self.writers.iter());
+        let some = (self.cells[cell].inline_count > 0).then(|| self.writers.iter());
         let inline_entry = some
             .into_iter()
             .flatten()

@@ -67,9 +67,9 @@ impl Store {
         let cell = cells.index(self, new.cell);
         let writer = self.writers.insert(writer, absent);
         self.writers.get_mut(writer).init_inline(cell, last, short, self.save_version);
-        let state = &mut self.cells[cell as usize];
+        let state = &mut self.cells[cell];
         state.inline_count += 1;
-        state.total += total;
+        state.add_to_total(total);
         self.inline_count += 1;
         self.touch(cell, &[]);
         self.root.add(self.writers.get(writer).digest());
@@ -142,12 +142,12 @@ impl Store {
         // This may create an empty cell. If this function then returns `false`, the caller falls
         // back to the general join, which inserts the entry into that cell.
         let cell = cells.index(self, new.cell);
-        let state = &mut self.cells[cell as usize];
+        let state = &mut self.cells[cell];
         let entry = self.table.get_mut(slot);
         if entry.cell != cell || state.outdated > 0 {
             return false;
         }
-        state.total += total::amount(new.leaf, new.payload) - total::amount(new.leaf, &entry.payload);
+        state.add_to_total(total::amount(new.leaf, new.payload) - total::amount(new.leaf, &entry.payload));
         self.string_bytes -= entry.payload.heap_bytes();
         (entry.payload, entry.seq) = (new.payload.into(), new.seq);
         self.string_bytes += entry.payload.heap_bytes();
@@ -165,7 +165,7 @@ impl Store {
         joined: &mut JoinStats,
     ) {
         let (dots, counted, root) = batch.finish();
-        self.cells[cell as usize].total += i128::from(counted);
+        self.cells[cell].add_to_total(i128::from(counted));
         self.touch(cell, &[]);
         self.root.add(root);
         joined.replace(count, dots);

@@ -111,7 +111,9 @@ fn a_large_key_is_deleted_in_steps_and_keeps_its_ttl_meanwhile() {
         assert_eq!((response.status, status(&mut cluster, &path)), (204, 404));
         counts.push(entries(&mut cluster));
         assert_gradual(&counts);
-        assert_converged(&mut cluster, 0);
+        // One tombstone stands for the key's TTL, and one for those of all its items.
+        let has_item_ttls = shape.1(&[0])["expires_in"].is_number();
+        assert_converged(&mut cluster, usize::from(ttl_seconds == Some(600)) + usize::from(has_item_ttls));
     }
 }
 

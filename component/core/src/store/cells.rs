@@ -1,0 +1,205 @@
+//! The table of non-empty cells, with an index that sorts them.
+
+use std::cmp::Ordering;
+use std::ops::{Index, IndexMut};
+use std::rc::Rc;
+
+use crate::structures::blocks::{BlockPosition, Blocks};
+use crate::structures::pages::Pages;
+use crate::values::cell::Cell;
+
+/// Estimated size of a cell and its index slot in WebAssembly, without its name and path.
+const CELL_BYTES: usize = 80;
+/// Estimated overhead of allocating a name or a path.
+const ALLOCATION_BYTES: usize = 16;
+
+/// The index and cached values of a cell that has at least one live entry.
+pub(super) struct CellState {
+    pub cell: Cell,
+    /// Table slots of the cell's live entries, sorted by set element and then by dot.
+    pub entries: Blocks<u32>,
+    /// Number of this cell's entries that are stored inside their writer's `Writer` struct, and so
+    /// are not listed in `entries`.
+    pub inline_count: u32,
+    /// For counters, the number of entries that are superseded by a newer entry of the same writer.
+    pub outdated: u32,
+    /// For counters, the sum of each writer's newest entry. An `i128` would add padding.
+    total: [u8; 16],
+}
+
+impl CellState {
+    pub fn total(&self) -> i128 {
+        i128::from_le_bytes(self.total)
+    }
+
+    pub fn add_to_total(&mut self, amount: i128) {
+        self.total = (self.total() + amount).to_le_bytes();
+    }
+}
+
+/// Estimates the memory used by a cell, without its name and its entries.
+pub(super) fn cell_bytes(cell: &Cell) -> usize {
+    let fields: usize = cell.path.iter().map(|field| field.len() + ALLOCATION_BYTES).sum();
+    CELL_BYTES + fields + if cell.path.is_empty() { 0 } else { ALLOCATION_BYTES }
+}
+
+/// Estimates the memory used by a key's name, which all its cells share. It counts once for each
+/// type, or the size of a key would reveal whether the name exists with another.
+pub fn name_bytes(name: &str) -> usize {
+    name.len() + ALLOCATION_BYTES
+}
+
+/// A slab of cells. A removed cell stays readable until its number is reused.
+pub(super) struct CellTable {
+    states: Pages<CellState>,
+    free: Vec<u32>,
+    /// The numbers of the cells, in the order of the cells.
+    sorted: Blocks<u32>,
+    /// Where the last searches for an ordinary and for a reserved name ended. A request looks up
+    /// the cells of its key many times, and only the first search has to compare many names.
+    hints: [std::cell::Cell<BlockPosition>; 2],
+    bytes: usize,
+}
+
+impl Default for CellTable {
+    fn default() -> Self {
+        Self { states: Pages::small(), free: Vec::new(), sorted: Blocks::new(), hints: Default::default(), bytes: 0 }
+    }
+}
+
+impl CellTable {
+    /// Returns an exclusive upper bound of the cells' numbers.
+    pub fn number_end(&self) -> usize {
+        self.states.len()
+    }
+
+    /// Estimates the memory used by all cells, without their entries.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn find(&self, cell: &Cell) -> Option<u32> {
+        self.sorted.get(self.search(cell).ok()?)
+    }
+
+    /// Iterates over the numbers of all cells, in order.
+    pub fn iter(&self) -> impl Iterator<Item = u32> + '_ {
+        self.sorted.iter()
+    }
+
+    /// Iterates in order over the numbers of the cells that are not less than `least`.
+    pub fn ascending_from(&self, least: &Cell) -> impl Iterator<Item = u32> + use<'_> {
+        self.sorted.range(self.search(least).unwrap_or_else(|place| place), self.sorted.end())
+    }
+
+    /// Iterates in reverse order over the numbers of the cells that are less than `bound`.
+    pub fn descending_below(&self, bound: &Cell) -> impl Iterator<Item = u32> + use<'_> {
+        self.sorted.range(self.sorted.start(), self.search(bound).unwrap_or_else(|place| place)).rev()
+    }
+
+    /// Adds a cell that is not in the table, and returns its number.
+    pub fn insert(&mut self, cell: &Cell) -> u32 {
+        let (place, mut cell) = (self.search(cell).expect_err("the cell is new"), cell.clone());
+        let mut is_new_key = true;
+        for other in self.namesakes(place, &Rc::clone(&cell.name)) {
+            cell.name = Rc::clone(&other.name);
+            is_new_key &= other.key_type != cell.key_type;
+            let equal_fields = cell.path.iter_mut().zip(&other.path).filter(|(own, other)| own == other);
+            equal_fields.for_each(|(own, other)| *own = Rc::clone(other));
+        }
+        self.bytes += cell_bytes(&cell) + if is_new_key { name_bytes(&cell.name) } else { 0 };
+        let state = CellState { cell, entries: Blocks::new(), inline_count: 0, outdated: 0, total: [0; 16] };
+        let number = match self.free.pop() {
+            Some(number) => {
+                self[number] = state;
+                number
+            }
+            None => self.states.push(state),
+        };
+        self.sorted.insert_at(place, number);
+        number
+    }
+
+    pub fn remove(&mut self, number: u32) {
+        self.sorted.remove_at(self.search(&self[number].cell).expect("the cell is in the index"));
+        self.free.push(number);
+        let cell = &self[number].cell;
+        let is_last = self
+            .namesakes(self.search(cell).expect_err("it was removed"), &cell.name)
+            .all(|it| it.key_type != cell.key_type);
+        self.bytes -= cell_bytes(cell) + if is_last { name_bytes(&cell.name) } else { 0 };
+    }
+
+    /// Iterates over the cells on both sides of `place`, if they have this name.
+    fn namesakes<'s>(&'s self, place: BlockPosition, name: &'s str) -> impl Iterator<Item = &'s Cell> {
+        let neighbours = [self.sorted.range(self.sorted.start(), place).next_back(), self.sorted.get(place)];
+        neighbours.into_iter().flatten().map(|number| &self[number].cell).filter(move |it| *it.name == *name)
+    }
+
+    fn search(&self, cell: &Cell) -> Result<BlockPosition, BlockPosition> {
+        let order = |number: &u32| -> Ordering { self[*number].cell.cmp(cell) };
+        let hint = &self.hints[usize::from(cell.name.starts_with('\0'))];
+        let found = self.sorted.search_beside(hint.get(), order).unwrap_or_else(|| self.sorted.search(order));
+        hint.set(found.unwrap_or_else(|place| place));
+        found
+    }
+
+    /// Asserts the order of the index and the size estimate.
+    pub fn assert_invariants(&self) {
+        let cells: Vec<&Cell> = self.iter().map(|number| &self[number].cell).collect();
+        assert!(cells.is_sorted_by(|one, other| one < other), "the index of cells is not sorted");
+        let names = cells
+            .chunk_by(|one, other| Rc::ptr_eq(&one.name, &other.name) && one.key_type == other.key_type)
+            .map(|it| name_bytes(&it[0].name));
+        let bytes: usize = cells.iter().map(|cell| cell_bytes(cell)).chain(names).sum();
+        assert_eq!((self.bytes, self.states.len()), (bytes, cells.len() + self.free.len()));
+    }
+}
+
+impl Index<u32> for CellTable {
+    type Output = CellState;
+
+    #[inline]
+    fn index(&self, number: u32) -> &CellState {
+        self.states.get(number)
+    }
+}
+
+impl IndexMut<u32> for CellTable {
+    #[inline]
+    fn index_mut(&mut self, number: u32) -> &mut CellState {
+        self.states.get_mut(number)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::values::cell::DataType;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(16))]
+
+        /// Small steps keep most searches near the hint, also across the borders of blocks.
+        #[test]
+        fn table_matches_a_sorted_map(steps in prop::collection::vec(prop_oneof![4 => -6..7_i32, 1 => 0..1_500], 3_000)) {
+            let (mut table, mut model, mut at) = (CellTable::default(), BTreeMap::new(), 0_i32);
+            for step in steps {
+                at = (at + step).rem_euclid(1_500);
+                let cell = Cell::of_key(&format!("{:03}", at / 3), DataType::GCounter).in_generation(at as u64 % 3);
+                prop_assert_eq!(table.find(&cell), model.get(&cell).copied());
+                match model.remove(&cell) {
+                    Some(number) => table.remove(number),
+                    None => _ = model.insert(cell.clone(), table.insert(&cell)),
+                }
+                prop_assert_eq!(table.ascending_from(&cell).next(), model.range(&cell..).next().map(|it| *it.1));
+                prop_assert_eq!(table.descending_below(&cell).next(), model.range(..&cell).next_back().map(|it| *it.1));
+            }
+            table.assert_invariants();
+        }
+    }
+}
