@@ -29,6 +29,8 @@ fn seeds_that_found_faults_pass() {
         (507_547, "the extension of a record overtakes its write"),
         (807_389, "a deleted TTL returns while a replica bootstraps"),
         (808_221, "a retry overwrites a value while its first attempt is being deleted"),
+        (3_100_903, "a register is deleted while an earlier deadline awaits collection"),
+        (3_104_372, "a counter is deleted while an overruled deadline awaits collection"),
     ] {
         let report = run_seeds(seed..seed + 1, &CoreFactory);
         assert!(report.violations.is_empty(), "{fault}: {report}");

@@ -41,8 +41,9 @@ pub(super) struct EndedTtls {
     /// The TTLs that this replica has seen end. Those that an older version deleted, or that ended
     /// through a join, have no tombstone.
     ended: Recent<TtlScope, Ending>,
-    /// The items whose TTL has met data that was written without it. A tombstone may yet arrive.
-    contested: BTreeMap<TtlScope, ItemKey>,
+    /// The items whose TTL has met data that was written without it, and when they last changed.
+    /// A tombstone may yet arrive.
+    contested: BTreeMap<TtlScope, (ItemKey, Timestamp)>,
     /// The items to check, each with whether its uncovered entries were written without its TTL.
     to_check: BTreeMap<ItemKey, bool>,
     /// The items to check again once the state is consistent.
@@ -98,17 +99,12 @@ impl Store {
 
     /// Notes that TTL metadata was added, possibly in place of the entry that was just removed.
     pub(super) fn note_ttl_addition(&mut self, entry: EntryRef) {
-        if let Some(born) = self.has_removed_ttls().then(|| self.born_of(entry)).flatten() {
+        if let Some(born) = self.born_of(entry).filter(|_| !self.ended_ttls.removed.is_empty()) {
             let item = self.scope_of_entry(entry);
             if self.ended_ttls.removed.get(&item).is_some_and(|removed| born <= removed.born) {
                 self.ended_ttls.removed.remove(&item);
             }
         }
-    }
-
-    /// Returns whether a lifetime has lost its last expiry entry during this call.
-    pub(super) fn has_removed_ttls(&self) -> bool {
-        !self.ended_ttls.removed.is_empty()
     }
 
     fn end_ttl(&mut self, item: TtlScope, DeletedTtl { born, set_at }: DeletedTtl) {
@@ -142,8 +138,10 @@ impl Store {
 
     /// Schedules a check of the items that a new tombstone names.
     pub(super) fn note_tombstone(&mut self, entry: EntryRef) {
-        let Some(Tombstone { scope, .. }) = Tombstone::parse(self.payload(entry)) else { return };
-        for (_, item) in self.ended_ttls.contested.range(scope.items()) {
+        let Some(Tombstone { scope, stamp, .. }) = Tombstone::parse(self.payload(entry)) else { return };
+        let named = self.ended_ttls.contested.range(scope.items()).map(|(_, it)| it);
+        // A merged tombstone is rewritten often, and matters only for changes that overtook it.
+        for (item, _) in named.filter(|(_, changed_at)| scope != TtlScope::ALL || stamp.time() <= *changed_at) {
             self.ended_ttls.to_check.entry(item.clone()).or_default();
         }
     }
@@ -160,9 +158,10 @@ impl Store {
             (scope_of(cell, element), self.ttl_metadata(cell, element));
         let is_contested = expiry_entries.windows(2).any(|pair| pair[0].span.born != pair[1].span.born)
             || covers.iter().any(|(_, cover)| cover.is_weak);
+        let now = self.now();
         let EndedTtls { contested, ended, to_check, .. } = &mut self.ended_ttls;
         match is_contested {
-            true => contested.insert(scope, item.clone()),
+            true => contested.insert(scope, (item.clone(), now)),
             false => contested.remove(&scope),
         };
         if is_contested || ended.get(&scope).is_some() {
@@ -248,7 +247,8 @@ impl Store {
             !it.expiry.is_lifted && it.expiry.set_at() <= until && it.expiry.set_at() < it.span.written
         };
         let lacks_cover = is_key && covers.iter().all(|(_, it)| it.is_weak);
-        let follows_deletion = |time| lacks_cover || of_key.iter().any(|(_, it)| it.stamp.time() <= time);
+        let follows_deletion =
+            |time| lacks_cover || of_key.iter().chain(&of_all).any(|(_, it)| it.stamp.time() <= time);
         let has_newer_data = covers.iter().any(|(_, it)| it.is_weak && follows_deletion(it.time))
             || ((is_unaware || lacks_cover) && self.has_uncovered_entries(cell, element));
         let shortens = |old: &ExpiryEntry, new: &ExpiryEntry| {
@@ -266,7 +266,7 @@ impl Store {
 
     fn has_uncovered_entries(&self, cell: &Cell, element: &[u8]) -> bool {
         match cell.is_whole_collection(element) {
-            true => self.expiring_keys.is_uncovered(cell),
+            true => self.is_key_uncovered(cell),
             false => !self.item(cell, element).uncovered().is_empty(),
         }
     }

@@ -56,11 +56,6 @@ impl ExpiringKeys {
         }
     }
 
-    /// Returns whether `key` has entries that belong to no lifetime.
-    pub(super) fn is_uncovered(&self, key: &Cell) -> bool {
-        self.uncovered.contains_key(key)
-    }
-
     /// Returns the index of survivors for the key that contains `cell`, if it has a TTL.
     pub(super) fn survivors(&self, cell: &Cell) -> Option<&SurvivorIndex> {
         self.states.get(&name_and_type(cell)).map(|state| &state.survivors)
@@ -171,6 +166,12 @@ impl Store {
     /// Takes the reviewed keys whose TTL may have been orphaned.
     pub fn take_maybe_orphaned_keys(&mut self) -> BTreeSet<ItemKey> {
         std::mem::take(&mut self.expiring_keys.maybe_orphaned)
+    }
+
+    /// Returns whether a review has found entries of `key` that still belong to no lifetime.
+    pub(super) fn is_key_uncovered(&self, key: &Cell) -> bool {
+        let found = self.expiring_keys.uncovered.get(key).zip(self.key_ttl(key));
+        found.is_some_and(|((_, bounds), ttl)| bounds.dots().any(|dot| !ttl.covers(dot)))
     }
 
     /// Returns whether some entries must still be made to expire with their key.

@@ -7,11 +7,11 @@
 
 use std::collections::BTreeMap;
 
-use super::records::holds_records;
 use super::{EntryRef, Store, StoreFull, Write};
 use crate::ids::clock::Stamp;
 use crate::values::payload::expiry::{ExpiryPayload, is_key_metadata, target_of};
 use crate::values::payload::tombstone::{self, DeletedTtl, Tombstone, TtlScope};
+use crate::wire::chunk::{INTERVAL_BYTES, PART_BYTES};
 
 /// How many deleted lifetimes are recorded per item.
 pub(super) const LIFETIMES: usize = 3;
@@ -21,7 +21,7 @@ const LIMIT_BYTES_PER_TOMBSTONE: usize = 32 << 10;
 const WRITTEN_MAX: usize = 128;
 /// How many more tombstones than necessary are merged, so that most deletions merge none.
 const MERGED_AHEAD: usize = 8;
-/// An upper bound on what a tombstone adds to a delta, with the removals that it causes.
+/// An upper bound on what a tombstone adds to a delta, with those that it replaces.
 const WIRE_BYTES: usize = 256;
 
 /// A deleted TTL, with its item and whether that is a whole key.
@@ -49,10 +49,15 @@ impl Write<'_> {
         self.lift_limit();
         self.split_at(usize::MAX);
         let capacity = (limit_bytes / LIMIT_BYTES_PER_TOMBSTONE).max(2 * MERGED_AHEAD);
-        let room = (wire_bytes_max.saturating_sub(self.wire_bytes()) / WIRE_BYTES).saturating_sub(MERGED_AHEAD);
-        let mut added = narrowest_scopes(&deletions, room.min(WRITTEN_MAX).min(capacity / 2));
-        if room > 0 && self.store().oldest_tombstones().len() + added.len() > capacity {
-            let oldest: Vec<EntryRef> = self.store().oldest_tombstones().take(added.len() + MERGED_AHEAD).collect();
+        // Leave room for the merged tombstone.
+        let room = (wire_bytes_max.saturating_sub(self.wire_bytes()) / WIRE_BYTES).saturating_sub(1);
+        let mut added = narrowest_scopes(&deletions, (room / 2).min(WRITTEN_MAX).min(capacity / 2));
+        // Replicas that delete concurrently merge the same tombstones, so there can be a backlog.
+        let excess = (self.store().oldest_tombstones().len() + added.len()).saturating_sub(capacity);
+        if excess > 0 {
+            let fitting = room.saturating_sub(added.len()) * WIRE_BYTES / (PART_BYTES + INTERVAL_BYTES);
+            let oldest: Vec<EntryRef> =
+                self.store().oldest_tombstones().take(fitting.min(excess + MERGED_AHEAD)).collect();
             for merged in oldest.iter().filter_map(|entry| Tombstone::parse(self.store().payload(*entry))) {
                 added.entry(TtlScope::ALL).or_default().include(merged.ttl);
             }
@@ -64,16 +69,18 @@ impl Write<'_> {
     /// Returns the TTLs whose lifetime has lost its last expiry entry before the deadline.
     fn deleted_ttls(&self) -> Vec<Deletion> {
         let store = self.store();
-        if !store.has_removed_ttls() {
-            return Vec::new();
-        }
         let deleted = self.dropped_ttl_metadata().filter_map(|(cell, payload)| {
             let ExpiryPayload::Deadline(expiry, Some(span)) = ExpiryPayload::of_payload(payload) else { return None };
             let mut others =
                 store.find(cell).into_iter().flat_map(|it| store.entries_of_element(it, target_of(payload)));
-            let is_continued = others.any(|it| store.born_of(it).is_some_and(|born| born <= span.born));
+            // An earlier lifetime may be an expired one, unless this write has merged the two.
+            let is_continued = others.any(|it| {
+                store
+                    .born_of(it)
+                    .is_some_and(|born| born == span.born || (born < span.born && self.has_created(store.dot(it))))
+            });
             let ttl = DeletedTtl { born: span.born, set_at: expiry.set_at() };
-            (!is_continued && expiry.at > store.now() && !holds_records(cell))
+            (!is_continued && expiry.at > store.now())
                 .then(|| (TtlScope::of(cell, target_of(payload)), is_key_metadata(cell, payload), ttl))
         });
         deleted.collect()
@@ -82,6 +89,10 @@ impl Write<'_> {
     /// Writes `new` in place of the oldest tombstones with its scope.
     fn put_tombstone(&mut self, mut new: Tombstone) -> Result<(), StoreFull> {
         let mut replaced = self.store().tombstones(new.scope);
+        let is_same = |it: &Tombstone| it.ttl.born == new.ttl.born && it.ttl.set_at >= new.ttl.set_at;
+        if new.scope.is_item() && replaced.iter().any(|(_, it)| is_same(it)) {
+            return Ok(());
+        }
         let kept = if new.scope.is_item() { LIFETIMES - 1 } else { 0 };
         replaced.truncate(replaced.len().saturating_sub(kept).min(LIFETIMES));
         new.ttl.set_at = replaced.iter().map(|(_, it)| it.ttl.set_at).fold(new.ttl.set_at, Ord::max);

@@ -326,7 +326,7 @@ impl<'s> Write<'s> {
         self.has_created(dot) || self.observed.is_none_or(|observed| observed.covers(dot))
     }
 
-    fn has_created(&self, dot: Dot) -> bool {
+    pub(super) fn has_created(&self, dot: Dot) -> bool {
         dot.writer == self.writer && dot.seq.0 >= self.first
     }
 

@@ -54,9 +54,13 @@ impl TtlScope {
         self != self.key()
     }
 
-    /// Returns the items within the scope of an item or a key.
+    /// Returns the items within this scope.
     pub fn items(self) -> RangeInclusive<Self> {
-        self..=if self.is_item() { self } else { Self(self.0 | Self::ITEM_BITS) }
+        match self {
+            Self::ALL => self..=Self(u64::MAX),
+            _ if self.is_item() => self..=self,
+            _ => self..=Self(self.0 | Self::ITEM_BITS),
+        }
     }
 
     /// Returns the index prefix of the tombstones with this scope.

@@ -20,6 +20,14 @@ impl Pair {
         }
     }
 
+    /// Writes and suspends the replica. Returns the frames, for the caller to deliver.
+    fn last_write(&mut self, node: SimNodeId, data_type: &str, operation: Value) -> Vec<Vec<u8>> {
+        let response = self.cluster.query(node, &super::batch(data_type, &[operation], &[])).expect("a call");
+        assert_eq!(response.status, 200);
+        let flushed = self.cluster.with_core(node, |replica, turn| replica.suspend(turn)).expect("a call");
+        response.effects.frames.into_iter().chain(flushed.frames).map(|it| it.body).collect()
+    }
+
     fn tombstones(&mut self, node: SimNodeId) -> usize {
         let store = self.cluster.node(node).instance.store().expect("the core runs natively");
         store.find(&tombstone::cell()).map_or(0, |found| store.entry_count_of(found))
@@ -48,12 +56,9 @@ fn deleted_ttl_does_not_return_after_all_witnesses_have_died() {
             let running = (meeting == "frame").then(|| pair.restart(&deletion));
             pair.run(8_000);
             pair.cluster.thaw(other).expect("a thaw");
-            let response = pair.cluster.query(other, &super::batch(data_type, &[concurrent], &[])).expect("a call");
-            assert_eq!(response.status, 200);
-            let flushed = pair.cluster.with_core(other, |replica, turn| replica.suspend(turn)).expect("a call");
+            let frames = pair.last_write(other, data_type, concurrent);
             let write = pair.cluster.save_whole(other).expect("a save");
             pair.cluster.kill(other);
-            let frames: Vec<_> = response.effects.frames.into_iter().chain(flushed.frames).map(|it| it.body).collect();
             running.into_iter().for_each(|it| pair.cluster.receive(it, &frames).expect("a call"));
             let survivor = running.unwrap_or_else(|| match meeting {
                 "write first" => pair.restart(&[write, deletion].concat()),
@@ -123,4 +128,60 @@ fn tombstones_are_bounded_per_item_and_in_total() {
         pair.merge_tombstones(node);
         assert!((CAPACITY - 200..=CAPACITY).contains(&pair.tombstones(active)));
     }
+}
+
+#[test]
+fn concurrent_deletions_do_not_accumulate_tombstones() {
+    let mut pair = Pair::new();
+    let (active, other) = (pair.active, pair.other);
+    pair.merge_tombstones(active);
+    for round in 0..8 {
+        for (node, data_type) in [(active, "orset"), (other, "gset")] {
+            let elements: Vec<String> = (0..100).map(|it| format!("{round} {it}")).collect();
+            for operation in [json!({"add": elements, "expires_in": 60}), json!({"delete": true})] {
+                pair.cluster.query(node, &super::batch(data_type, &[operation], &[])).expect("a call");
+            }
+        }
+        pair.run(500);
+        assert!(pair.tombstones(active) <= CAPACITY + 100, "round {round}");
+    }
+}
+
+#[test]
+fn key_keeps_its_ttl_if_its_cover_is_loaded_last() {
+    let mut pair = Pair::new();
+    let (active, other) = (pair.active, pair.other);
+    pair.write(other, "orset", &[json!({"add": [1]})]);
+    let first_value = pair.cluster.save_whole(other).expect("a save");
+    pair.write(active, "orset", &[json!({"expire": true, "expires_in": 40})]);
+    pair.merge_tombstones(active);
+    pair.write(active, "orset", &[json!({"add": [2]})]);
+    let mut saved = pair.cluster.save_whole(active).expect("a save");
+    saved.reverse();
+    [active, other].into_iter().for_each(|it| pair.cluster.kill(it));
+    let restarted = pair.restart(&[first_value, saved].concat());
+    pair.run(20_000);
+    assert_eq!(pair.read(restarted, "orset"), json!([1, 2]));
+    pair.run(20_000);
+    assert_eq!(pair.read(restarted, "orset"), Value::Null);
+}
+
+#[test]
+fn value_that_overtakes_a_merged_tombstone_does_not_get_the_old_ttl() {
+    let mut pair = Pair::new();
+    let (active, other) = (pair.active, pair.other);
+    pair.write(active, "mvregister", &[json!({"set": 1, "expires_in": 40})]);
+    pair.cluster.plan.loss = 1_000;
+    pair.write(other, "mvregister", &[json!({"set": 2})]);
+    pair.write(active, "mvregister", &[json!({"delete": true})]);
+    pair.merge_tombstones(active);
+    let frames = pair.last_write(active, "mvregister", json!({"set": 500}));
+    let saved = pair.cluster.save_whole(active).expect("a save");
+    pair.cluster.kill(active);
+    pair.cluster.plan.loss = 0;
+    pair.cluster.receive(other, &frames).expect("a call");
+    pair.run(1_000);
+    saved.iter().for_each(|part| pair.cluster.load(other, part).expect("a load"));
+    pair.run(60_000);
+    assert_eq!(pair.read(other, "mvregister"), json!([2, 500]));
 }
