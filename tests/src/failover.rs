@@ -4,11 +4,12 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use dayfly_conformance::http::TestResponse;
 use dayfly_test_support::poll::await_that;
 
@@ -73,7 +74,7 @@ impl BrokerNodes {
             let outcome = await_progress(&loads)
                 .and_then(|()| faults.iter().enumerate().try_for_each(|(node, fault)| self.fail(node, *fault, &loads)));
             is_done.store(true, SeqCst);
-            outcome
+            outcome.with_context(|| self.describe_queues())
         })?;
         let sum = |count: fn(&Load) -> &AtomicU64| loads.iter().map(|load| count(load).load(SeqCst)).sum::<u64>();
         let (counted, sold) = (sum(|it| &it.increments.confirmed), sum(|it| &it.sales.confirmed));
@@ -86,6 +87,14 @@ impl BrokerNodes {
         converged.with_context(|| format!("{values:?} after {counted} increments and {sold} sales of {stock}"))?;
         ensure!(values[0][0] <= Some(sum(|it| &it.increments.sent)) && sold > 0, "{values:?}, {sold} sold");
         Ok(())
+    }
+
+    /// Returns the state of the queues, which shows whether the broker itself has recovered.
+    fn describe_queues(&self) -> String {
+        let arguments = ["list_queues", "--silent", "--timeout", "20", "name", "state", "online", "messages"];
+        let output = Command::new(&self.controls[0]).args(arguments).output();
+        let text = output.map_or_else(|error| error.to_string().into(), |it| [it.stdout, it.stderr].concat());
+        format!("the broker's queues:\n{}", String::from_utf8_lossy(&text))
     }
 
     fn fail(&self, node: usize, fault: NodeFault, loads: &[Load]) -> Result<()> {
@@ -120,13 +129,20 @@ struct Load {
 struct WriteCounts {
     sent: AtomicU64,
     confirmed: AtomicU64,
+    last_failure: Mutex<String>,
 }
 
 impl WriteCounts {
     fn send_until(&self, is_done: &AtomicBool, (url, path, body): (&str, &str, &str), pause_ms: u64) {
         while !is_done.load(SeqCst) {
             self.sent.fetch_add(1, SeqCst);
-            self.confirmed.fetch_add(u64::from(post(url, path, body).is_ok_and(|it| it.status == 200)), SeqCst);
+            match post(url, path, body) {
+                Ok(response) if response.status == 200 => _ = self.confirmed.fetch_add(1, SeqCst),
+                failure => {
+                    let text = failure.map_or_else(|it| format!("{it:#}"), |it| it.body.escape_ascii().to_string());
+                    *self.last_failure.lock().expect("no holder panics") = text;
+                }
+            }
             thread::sleep(Duration::from_millis(pause_ms));
         }
     }
@@ -136,7 +152,10 @@ fn await_progress(loads: &[Load]) -> Result<()> {
     let counts = || loads.iter().map(|load| load.increments.confirmed.load(SeqCst)).collect::<Vec<_>>();
     let (before, until) = (counts(), Instant::now() + RECOVERY_TIMEOUT);
     while counts().iter().zip(&before).any(|(now, before)| *now < before + RECOVERED_WRITES) {
-        ensure!(Instant::now() < until, "the confirmed writes went only from {before:?} to {:?}", counts());
+        if Instant::now() >= until {
+            loads.iter().for_each(|it| println!("{}", it.increments.last_failure.lock().expect("no holder panics")));
+            bail!("the confirmed writes went only from {before:?} to {:?}", counts());
+        }
         thread::sleep(Duration::from_millis(20));
     }
     Ok(())
