@@ -20,16 +20,18 @@ use crate::workspace::Workspace;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1_500);
 
 /// How much of a failed job's output the final error repeats.
-const DETAIL_LINES: usize = 20;
+const DETAIL_LINES: usize = 40;
 
 /// The slowest jobs, in the order in which they start. They come first, so that none is left
 /// running alone at the end. `tests-mixed` runs beside jobs that mostly wait, because its replicas
-/// give up on a silent peer sooner than a busy machine can restart a broker.
-const LONGEST: [&str; 13] = [
+/// give up on a silent peer sooner than a busy machine can restart a broker. `tests-rabbitmq` and
+/// `tests-hosted` are far apart, because one would wait for the other's three-node broker.
+const LONGEST: [&str; 15] = [
     "simulation-simulation",
     "tests-mixed",
     "tests-keeper",
     "native-keep",
+    "tests-hosted",
     "tests-restart",
     "tests-conformance",
     "engine-amqp",
@@ -39,6 +41,7 @@ const LONGEST: [&str; 13] = [
     "tests-stored",
     "tests-deployments",
     "tests-spin",
+    "tests-rabbitmq",
 ];
 
 type Work<'a> = Box<dyn FnOnce(&JobRunner<'_>) -> Result<()> + Send + 'a>;

@@ -45,8 +45,9 @@ const PACKAGES: &str = "rabbitmq-server openssl";
 /// run as any user.
 const DEBIAN_DIRECTORY: &str = "/usr/lib/rabbitmq/lib";
 
-/// Time limit for the server to start, which normally takes a few seconds.
-const START_LIMIT: Duration = Duration::from_secs(120);
+/// Time limit for the server to start, which takes seconds on an idle machine and minutes beside
+/// the CPU-bound tests.
+const START_LIMIT: Duration = Duration::from_secs(400);
 
 /// Number of nodes in a clustered broker: the minimum that tolerates the loss of one.
 const NODES: u16 = 3;
