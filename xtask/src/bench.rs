@@ -51,7 +51,7 @@ pub struct BenchArgs {
     /// selects among the rest: "watches" for clients that watch a value, "views" for views, and
     /// "costs" for small changes to large data. By default, only the operation and dissemination
     /// benchmarks run, because the others are slow. "embedded" compares reads from the npm
-    /// package with Redis.
+    /// package with Redis, and "embedded/memory" its memory per item.
     #[arg(verbatim_doc_comment)]
     filter: Option<String>,
     /// Take fewer measurements, to finish sooner.
@@ -130,7 +130,11 @@ fn run_embedded(workspace: &Workspace, toolchain: &Toolchain, args: &BenchArgs) 
         debian::install_servers("Redis", "redis-server")?;
     }
     let mut node = Command::new("node");
-    node.current_dir(embedded::build(workspace, toolchain)?).arg("bench/reads.js").args(args.arguments());
+    node.current_dir(embedded::build(workspace, toolchain)?);
+    if args.filter.as_deref() == Some("embedded/memory") {
+        return command::run(node.arg("bench/memory.js").args(args.arguments()));
+    }
+    node.arg("bench/reads.js").args(args.arguments());
     let rabbitmq = RabbitMq::start_fresh(workspace, "rabbitmq-benches")?;
     rabbitmq.export_to(&mut node);
     command::run(&mut node)

@@ -2,12 +2,9 @@
 // `cargo xtask bench embedded` runs it.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
-import { once } from "node:events";
-import { createServer } from "node:net";
 import { connect } from "dayfly-embedded";
-import { Redis } from "ioredis";
-import { clusterName, eventually, setting } from "../../../clients/js/test/servers.js";
+import { clusterName, setting } from "../../../clients/js/test/servers.js";
+import { startRedis } from "./redis.js";
 
 const KEYS = Array.from({ length: 1000 }, (_, at) => `setting:${at}`);
 /** More keys than the package keeps handles for. */
@@ -16,17 +13,7 @@ const VALUE = "v".repeat(32);
 const WARM_UP_ROUNDS = 2;
 const ROUNDS = process.argv.includes("--quick") ? 4 : 15;
 
-const probe = createServer().listen(0, "127.0.0.1");
-await once(probe, "listening");
-const { port } = probe.address();
-await once(probe.close(), "close");
-const server = spawn("redis-server", ["--bind", "127.0.0.1", "--port", port, "--save", ""]);
-process.on("exit", () => server.kill());
-let output = "";
-server.stdout.on("data", (bytes) => (output += bytes));
-await eventually(() => assert.match(output, /Ready to accept/));
-
-const redis = new Redis(port, "127.0.0.1");
+const { redis, stop } = await startRedis();
 const db = await connect({ broker: setting("DAYFLY_TEST_BROKER"), cluster: clusterName(), logLevel: "warn", env: {} });
 for (let at = 0; at < MANY_KEYS.length; at += 500) {
   await db.batch(MANY_KEYS.slice(at, at + 500).map((key) => ({ type: "lwwregister", key, set: VALUE })));
@@ -58,5 +45,4 @@ for (const { name, times } of cases) {
   const ratio = figures[0] / quantile(cases[0].times, 0.5);
   console.log(`| ${name} | ${figures.map((us) => `${us.toFixed(1)} µs`).join(" | ")} | ${ratio.toFixed(2)} |`);
 }
-await Promise.all([db.close(), redis.quit()]);
-server.kill();
+await Promise.all([db.close(), stop()]);

@@ -1,0 +1,72 @@
+// Compares the resident memory per login and per limiter key with that of Redis.
+// `cargo xtask bench embedded/memory` runs it.
+
+import { execFileSync } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import { setTimeout } from "node:timers/promises";
+import { connect } from "dayfly-embedded";
+import { startRedis } from "./redis.js";
+
+const TTL = { expiresIn: 7200 };
+const BATCH = 50;
+/** These items are written first and not counted, so that compiled code is not counted either. */
+const WARM_UP = 10_000;
+const SESSION = JSON.stringify({
+  cookie: { originalMaxAge: 1_800_000, expires: new Date(), httpOnly: true, path: "/" },
+  userId: 123456,
+});
+
+/**
+ * Each kind of item has the writes of its Express store, and the value that Redis would hold.
+ * @type {Record<string, {key: (n: number) => string, value: string, writes: object[]}>}
+ */
+const KINDS = {
+  login: {
+    key: () => `session/${randomBytes(24).toString("base64url")}`,
+    value: SESSION,
+    writes: [
+      { type: "lwwregister", set: SESSION },
+      { type: "dwflag", enable: true },
+      { type: "lwwregister", expire: true },
+      { type: "dwflag", expire: true },
+    ],
+  },
+  limiter: {
+    key: (n) => `rate-limit/10.${n >> 16}.${(n >> 8) & 255}.${n & 255}`,
+    value: "1",
+    writes: [{ type: "pncounter", increment: 1, ttlIfNone: true }],
+  },
+};
+
+async function measure(/** @type {string} */ kind, /** @type {number} */ count) {
+  const { key, value, writes } = KINDS[kind];
+  const [db, { redis, stop }] = [await connect({ env: {}, storeMib: 1024, logLevel: "error" }), await startRedis()];
+  const fill = async (/** @type {number} */ from, /** @type {number} */ to) => {
+    for (let at = from; at < to; at += BATCH) {
+      const keys = Array.from({ length: BATCH }, (_, n) => key(at + n));
+      await db.batch(keys.flatMap((key) => writes.map((write) => ({ ...write, ...TTL, key }))));
+      await redis.pipeline(keys.map((key) => ["set", key, value, "EX", TTL.expiresIn])).exec();
+    }
+    globalThis.gc();
+    await setTimeout(1000);
+    const redisBytes = Number(/used_memory_rss:(\d+)/.exec(await redis.info("memory"))[1]);
+    return [(await db.status()).usage.data, process.memoryUsage.rss(), redisBytes];
+  };
+  const [before, after] = [await fill(0, WARM_UP), await fill(WARM_UP, WARM_UP + count)];
+  const figures = [count, ...after.map((bytes, at) => Math.round((bytes - before[at]) / count))];
+  console.log(`| ${kind} | ${figures.map((it) => it.toLocaleString("en")).join(" | ")} |`);
+  await Promise.all([db.close(), stop()]);
+}
+
+const [, script, kind, count] = process.argv;
+if (kind in KINDS) await measure(kind, Number(count));
+else {
+  console.log("| item | count | `usage.data` | resident | resident in Redis |\n|---|---|---|---|---|");
+  for (const kind of Object.keys(KINDS)) {
+    for (const count of process.argv.includes("--quick") ? [1e5] : [1e5, 1e6]) {
+      // Memory never shrinks, so each row needs a new process. Its JavaScript heap is kept small.
+      const flags = ["--expose-gc", "--max-semi-space-size=1"];
+      execFileSync(process.execPath, [...flags, script, kind, `${count}`], { stdio: "inherit" });
+    }
+  }
+}
