@@ -31,6 +31,7 @@ fn seeds_that_found_faults_pass() {
         (808_221, "a retry overwrites a value while its first attempt is being deleted"),
         (3_100_903, "a register is deleted while an earlier deadline awaits collection"),
         (3_104_372, "a counter is deleted while an overruled deadline awaits collection"),
+        (3_202_575, "the check takes a concurrent TTL for a deleted one with the same deadline"),
     ] {
         let report = run_seeds(seed..seed + 1, &CoreFactory);
         assert!(report.violations.is_empty(), "{fault}: {report}");

@@ -129,14 +129,17 @@ impl KeyHistory {
     }
 
     /// Returns whether the key was deleted with `deadline` before `write`, no replica reported that
-    /// deadline for `write`, and no request since happened to set the same one.
+    /// deadline for `write`, and no other request happened to set the same one.
     fn has_ended(&self, deadline: u64, write: &Operation) -> bool {
         let has_removed = |it: &Attempt| it.before.deadline == Some(deadline) && it.after.values.is_empty();
         let is_earlier = |it: &&Operation| it.acknowledged_at.is_some_and(|at| at <= write.attempts[0].at);
         let first_attempts = || self.operations.iter().filter_map(|it| it.attempts.first());
         let is_set_since = |time: u64| first_attempts().any(|it| it.deadline == Some(deadline) && it.at > time);
         let ends_it = |it: &Operation| it.attempts.iter().all(has_removed) && !is_set_since(it.attempts[0].at);
+        let is_setter =
+            |it: &&Attempt| it.before.deadline.is_none() && [it.deadline, it.after.deadline] == [Some(deadline); 2];
         self.deletions().filter(is_earlier).any(ends_it)
+            && first_attempts().filter(is_setter).count() < 2
             && write.attempts.iter().all(|it| it.after.deadline != Some(deadline))
     }
 
