@@ -63,7 +63,8 @@ if (kind in KINDS) await measure(kind, Number(count));
 else {
   console.log("| item | count | `usage.data` | resident | resident in Redis |\n|---|---|---|---|---|");
   for (const kind of Object.keys(KINDS)) {
-    for (const count of process.argv.includes("--quick") ? [1e5] : [1e5, 1e6]) {
+    // A million logins exceed the largest store.
+    for (const count of kind === "login" || process.argv.includes("--quick") ? [1e5] : [1e5, 1e6]) {
       // Memory never shrinks, so each row needs a new process. Its JavaScript heap is kept small.
       const flags = ["--expose-gc", "--max-semi-space-size=1"];
       execFileSync(process.execPath, [...flags, script, kind, `${count}`], { stdio: "inherit" });
