@@ -23,8 +23,13 @@ impl AllHosts {
         node.await_ready()?;
         let embedded = embedded::start(&cluster, "embedded", &["--broker", broker, &flag, "true"])?;
         embedded.await_ready()?;
-        let variables =
+        let mut variables =
             vec![("DAYFLY_BROKER".into(), broker.into()), (format!("DAYFLY_{}", name.to_uppercase()), "true".into())];
+        if broker.contains(',') {
+            // Each request would find the environments lingering and start another. Dozens of
+            // quorum inboxes then overload a broker whose three nodes share this machine.
+            variables.push(("DAYFLY_LINGER".into(), "0".into()));
+        }
         let platform = LambdaPlatform::start(LambdaPlatformSettings {
             variables,
             ..LambdaPlatformSettings::for_cluster(&cluster)
