@@ -11,7 +11,7 @@ use crate::join;
 const CAPACITY: usize = 2_048;
 
 impl Pair {
-    /// Deletes so many other TTLs that all earlier tombstones are merged.
+    /// Deletes enough other TTLs to merge all earlier tombstones.
     fn merge_tombstones(&mut self, node: SimNodeId) {
         for round in 0..25 {
             let elements: Vec<u32> = (100 * round..100 * (round + 1)).collect();
