@@ -435,7 +435,12 @@ impl TtlItem<'_> {
     fn wins_against_claims(&self, piece: ItemPiece, lifetime: &Lifetime) -> bool {
         let (DataType::IVar, ItemPiece::Entry(entry)) = (self.cell.leaf, piece) else { return false };
         let stamp = Stamp::of_payload(self.store.payload(entry));
-        lifetime.expiry_entries.iter().all(|expiry_entry| expiry_entry.claim.is_some_and(|claim| stamp < claim))
+        let has_lost = |it: &ExpiryEntry| match it.claim {
+            Some(claim) => stamp < claim,
+            // The removal of a losing value can leave its TTL behind.
+            None => stamp.time() < it.span.born && !self.covers.iter().any(|(_, cover)| it.has_cover(cover)),
+        };
+        lifetime.expiry_entries.iter().all(has_lost)
             && !self.covers.iter().any(|(_, cover)| !cover.is_weak && lifetime.includes(cover.time))
     }
 
