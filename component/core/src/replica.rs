@@ -310,7 +310,7 @@ impl Replica {
     /// Handles the publish outcomes of frames that earlier calls returned.
     pub fn settle(&mut self, receipts: &[Receipt], turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
-        let mut has_returned = false;
+        let (was_cut_off, mut has_returned) = (self.node.outage.is_active(), false);
         for receipt in receipts {
             has_returned |= receipt.verdict != PublishOutcome::Failed && self.node.has_stale_writes(turn.now);
             self.note_outcome(receipt.verdict, turn.now);
@@ -325,6 +325,9 @@ impl Replica {
         }
         if has_returned {
             self.unsent.withhold(&mut self.node, turn);
+        } else if was_cut_off && !self.node.outage.is_active() {
+            // During the rest of their backoff, newer writes would overtake the failed ones.
+            self.node.resend_failed(Timestamp(u64::MAX), turn);
         }
         self.work(turn);
         self.effects(turn)

@@ -98,6 +98,16 @@ fn ttl_from_a_slower_clock_is_not_taken_for_a_deleted_one() {
     assert_seeds_pass(&[5504]);
 }
 
+#[test]
+fn writes_from_an_outage_are_resent_as_soon_as_it_ends() {
+    assert_seeds_pass(&[886]);
+}
+
+#[test]
+fn withheld_deletion_does_not_wait_for_an_unreachable_peer() {
+    assert_seeds_pass(&[4153]);
+}
+
 /// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
 #[test]
 fn known_fault_folded_amounts_outlive_a_late_ttl() {

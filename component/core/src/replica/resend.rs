@@ -127,7 +127,8 @@ impl UnsentWrites {
         if !self.has_withheld() {
             return is_ready.then_some(Timestamp(0));
         }
-        if node.has_left || (is_ready && node.inbox_check.is_verified_by_peer()) {
+        // Until then, reads may show what the writes removed, so one peer's state must suffice.
+        if node.has_left || (node.can_decide() && node.inbox_check.is_verified_by_peer()) {
             return Some(Timestamp(0));
         }
         (is_ready && !node.outage.is_active()).then(|| node.caught_up_at().unwrap_or_default())
