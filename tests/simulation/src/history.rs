@@ -26,6 +26,8 @@ pub struct RecordedWrite {
     pub puts: BTreeMap<Dot, Rc<ModelEntry>>,
     /// The dots that the write removed, which may include dots that it created itself.
     pub drops: BTreeSet<Dot>,
+    /// The values that the items of the write already had. Its frame may pass them on.
+    pub found: BTreeSet<Dot>,
     /// Whether the write was acknowledged to the client.
     pub confirmed: bool,
 }

@@ -384,7 +384,13 @@ impl SimOracle {
         // below.
         let stamp = stamp_of(call.store, writer, first..transaction(UNKNOWN_STAMP)?.next());
         let done = transaction(stamp.unwrap_or(UNKNOWN_STAMP))?;
-        let (seqs, puts, drops) = (first..done.next(), done.puts, done.drops);
+        let (mut seqs, puts, drops) = (first..done.next(), done.puts, done.drops);
+        let found: BTreeSet<Dot> = operations.iter().flat_map(|it| it.found_values(&node_model.view)).collect();
+        let next = Dot { writer, seq: Seq(first) };
+        if seqs.is_empty() && !found.is_empty() && call.store.has_seen(next) && !call.store.is_live(next) {
+            // Like a removal, passing values on consumes a dot.
+            seqs.end += 1;
+        }
         if seqs.is_empty() {
             ensure!(new.is_empty() || !is_alone, "a new writer wrote nothing");
             return Ok(None);
@@ -397,7 +403,7 @@ impl SimOracle {
         self.model.record_write(writer, seqs.clone(), &puts, &drops);
         node_model.view.write(writer, seqs.clone(), &puts, &drops);
         let operations = operations.to_vec();
-        let write = RecordedWrite { operations, writer, seqs, puts, drops, confirmed: false };
+        let write = RecordedWrite { operations, writer, seqs, puts, drops, found, confirmed: false };
         Ok(Some(self.history.add(write)))
     }
 
@@ -428,6 +434,7 @@ impl SimOracle {
                 seqs,
                 puts,
                 drops,
+                found: BTreeSet::new(),
                 confirmed: false,
             }));
             *(if up_to.writer == writer { &mut self.own_baselines } else { &mut self.baselines }) += 1;
@@ -718,7 +725,8 @@ impl SimOracle {
         let (carried, waiting): (Vec<usize>, Vec<usize>) = writes
             .into_iter()
             .partition(|write| !is_others && self.history.writes[*write].dots().is_subset(&context_dots));
-        let own_dots: BTreeSet<Dot> = carried.iter().flat_map(|write| self.history.writes[*write].dots()).collect();
+        let dots_of = |write: &RecordedWrite| &write.dots() | &(&write.found & &context_dots);
+        let own_dots: BTreeSet<Dot> = carried.iter().flat_map(|write| dots_of(&self.history.writes[*write])).collect();
         if combines {
             node_model
                 .shares

@@ -47,6 +47,30 @@ pub struct SimOperation {
     pub action: KeyAction,
 }
 
+/// Returns the dots of the values that `view` has for the items that `action` sets in `cell`.
+fn found_values(action: &KeyAction, cell: &Cell, view: &ExpectedState) -> Vec<Dot> {
+    let of_field = |field: &str, leaf, action| {
+        let path = cell.path.iter().cloned().chain([field.into()]).collect();
+        found_values(action, &Cell { path, leaf, ..cell.clone() }, view)
+    };
+    let is_found = |content: &EntryContent| match (action, content) {
+        (KeyAction::Add(added), EntryContent::Element(it) | EntryContent::Membership(_, it)) => added.contains(it),
+        _ => matches!(action, KeyAction::Set(_)),
+    };
+    match action {
+        KeyAction::Update(fields) => fields.iter().flat_map(|(name, leaf, it)| of_field(name, *leaf, it)).collect(),
+        KeyAction::Half(half, leaf, it) => of_field(half, *leaf, it),
+        _ => view.of_cell(cell).filter(|(_, it)| is_found(&it.content)).map(|(dot, _)| dot).collect(),
+    }
+}
+
+impl SimOperation {
+    /// Returns the dots of the values that `view` has for the items that the operation sets.
+    pub fn found_values(&self, view: &ExpectedState) -> Vec<Dot> {
+        found_values(&self.action, &Cell::of_key(&self.name, self.data_type), view)
+    }
+}
+
 fn parsed(texts: &[String]) -> Value {
     texts.iter().map(|text| serde_json::from_str::<Value>(text).expect("elements are JSON texts")).collect()
 }

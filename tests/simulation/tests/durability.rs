@@ -32,6 +32,7 @@ fn seeds_that_found_faults_pass() {
         (3_100_903, "a register is deleted while an earlier deadline awaits collection"),
         (3_104_372, "a counter is deleted while an overruled deadline awaits collection"),
         (3_202_575, "the check takes a concurrent TTL for a deleted one with the same deadline"),
+        (3_222_787, "a retry is acknowledged, but the value that replaced it is not broadcast"),
     ] {
         let report = run_seeds(seed..seed + 1, &CoreFactory);
         assert!(report.violations.is_empty(), "{fault}: {report}");

@@ -52,7 +52,9 @@ impl Replica {
                 return Err(RequestError::KeyOutdated);
             }
             Some((first, true)) => {
-                idempotency_key.iter().for_each(|it| idempotency::repeat_attempt(&mut self.node, it, first, turn));
+                if let Some(key) = &idempotency_key {
+                    idempotency::repeat_attempt(&mut self.node, key, first, &operations, turn)?;
+                }
                 context.check_room(first.writer)?;
                 context.insert(first.writer, first.seq);
                 context.check_room(writer)?;

@@ -11,15 +11,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::node::Node;
 use super::node::barrier::{BarrierMark, PROBE_MS};
+use super::node::{Node, found_values};
 use crate::api::BrokerNeed;
 use crate::error::RequestError;
 use crate::ids::dot::Dot;
-use crate::store::Write;
 use crate::time::{Timestamp, Turn};
 use crate::types::idempotency::IdempotencyKey;
+use crate::types::operation::Operation;
 use crate::types::retries::{self, Retried};
+use crate::values::cell::DataType;
 use crate::wire::formats::Formats;
 
 /// The `dayfly-lease` id that marks a request whose rejection is being delayed. Real
@@ -166,7 +167,13 @@ pub fn scoped(node: &Node, key: IdempotencyKey, scope: Option<&str>, now: Timest
 ///
 /// That is so if this replica may have the attempt only from a repair. It is also so if its frame
 /// is unconfirmed: a peer that got only the extension would acknowledge a write that it lacks.
-pub fn repeat_attempt(node: &mut Node, idempotency_key: &IdempotencyKey, record: Dot, turn: &mut Turn<'_>) {
+pub fn repeat_attempt(
+    node: &mut Node,
+    idempotency_key: &IdempotencyKey,
+    record: Dot,
+    operations: &[(String, DataType, Operation)],
+    turn: &mut Turn<'_>,
+) -> Result<(), RequestError> {
     let retention = node.writer.key_retention;
     let needs_extension = idempotency_key.needs_extension(&node.store, retention);
     let unconfirmed = needs_extension.then(|| node.outbox.sent_write(record)).flatten().map(|(_, write)| write);
@@ -178,13 +185,16 @@ pub fn repeat_attempt(node: &mut Node, idempotency_key: &IdempotencyKey, record:
         // Removals must not travel without the entries that replace them.
         let intact = unconfirmed.filter(|write| write.created().all(|dot| node.store.is_live(dot)));
         dots.extend(intact.iter().flat_map(|write| write.dots.dots()));
-        let include = |write: &mut Write<'_>| {
-            dots.iter().for_each(|dot| write.include_dot(*dot));
-            Ok(())
-        };
-        // The size of these entries is not accounted for, so they get a frame to themselves.
+        dots.sort_unstable();
+        dots.dedup();
+        let found = found_values::find(&node.store, operations, |dot| dots.binary_search(&dot).is_ok());
+        // Those values can be much larger than the request.
+        if !found.is_empty() && node.outbox.is_busy() {
+            return Err(RequestError::Busy);
+        }
         node.flush_all(turn);
-        node.correct(include, turn);
+        node.pass_on(&found, turn);
+        node.pass_on_dots(&dots, turn);
     }
     if needs_extension {
         let stamp = node.writer.clock.tick(turn.now);
@@ -193,6 +203,7 @@ pub fn repeat_attempt(node: &mut Node, idempotency_key: &IdempotencyKey, record:
     if is_repeated {
         node.flush_all(turn);
     }
+    Ok(())
 }
 
 fn cancel_attempts(node: &mut Node, key: &str, turn: &mut Turn<'_>) {

@@ -4,6 +4,7 @@
 pub mod barrier;
 pub mod broadcast;
 mod former_totals;
+pub mod found_values;
 mod inbox_check;
 mod join;
 pub mod members;

@@ -502,6 +502,11 @@ impl<'s> Write<'s> {
 
     /// Includes a dot of an earlier write in the delta, for peers that may lack it.
     pub fn include_dot(&mut self, dot: Dot) {
+        if let Some(entry) = self.store.entries_within(dot.writer, dot.seq.0, dot.seq.0).next() {
+            let is_new_cell = self.cells.insert(self.store.entry(entry.0).cell);
+            let cell = is_new_cell.then(|| self.store.cell_of(entry));
+            self.wire_bytes += entry_wire_bytes(cell, self.store.payload(entry).len());
+        }
         self.included.push(dot);
         self.cover_dot(dot);
     }

@@ -4,13 +4,16 @@
 mod formats;
 mod parser;
 
+use std::collections::BTreeSet;
+
 use crate::error::RequestError;
 use crate::ids::dot::Dot;
+use crate::store::ItemKey;
 use crate::time::Timestamp;
 use crate::types::expiry::TtlSpec;
 use crate::types::piece::ExportPiece;
 use crate::values::catalog::SystemCatalog;
-use crate::values::cell::DataType;
+use crate::values::cell::{Cell, DataType};
 pub(crate) use parser::operations_of;
 pub use parser::{check_name, parse_batch_item, take_key, take_text, take_type, type_of_name};
 
@@ -102,6 +105,24 @@ impl Operation {
                 Self::Update(fields) => fields.iter().any(|(.., inner)| inner.contains(test)),
                 _ => false,
             }
+    }
+
+    /// Adds the items to which the operation gives a value when it is applied to `cell`. Counters
+    /// are left out.
+    pub fn add_written_items(&self, cell: Cell, items: &mut BTreeSet<ItemKey>) {
+        match self.parts().0 {
+            Self::Add(elements) => items.extend(elements.iter().map(|it| (cell.clone(), it.as_bytes().to_vec()))),
+            Self::Set(_) | Self::Flag(_) => items.extend([(cell, Vec::new())]),
+            Self::Record(catalog, Some(_)) => items.extend([(catalog.cell(&cell.name), Vec::new())]),
+            Self::Update(fields) => {
+                for (field, data_type, operation) in fields {
+                    let mut inner = Cell { leaf: *data_type, ..cell.clone() };
+                    inner.path.push(field.as_str().into());
+                    operation.add_written_items(inner, items);
+                }
+            }
+            _ => {}
+        }
     }
 
     /// Converts all relative TTLs in the operation into deadlines, counted from `now`.

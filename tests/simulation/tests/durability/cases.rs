@@ -455,3 +455,55 @@ fn unacknowledged_write_in_an_old_checkpoint_removes_nothing() {
         }
     }
 }
+
+/// Makes writes that reach `other` only through a repair, while a third replica is frozen. Then
+/// sends `last` to `other`, kills both holders, and returns the value at the third replica.
+fn value_after_both_holders_die(data_type: &str, unconfirmed: &[(Value, &str)], last: (Value, Option<&str>)) -> Value {
+    let mut pair = Pair::new();
+    let (active, other, survivor) = (pair.active, pair.other, join(&mut pair.cluster, "survivor", false));
+    pair.run(2_000);
+    pair.cluster.suspend(survivor).expect("a suspension");
+    pair.cluster.freeze(survivor);
+    pair.cluster.plan.loss = 1_000;
+    for (operation, key) in unconfirmed {
+        let operations = std::slice::from_ref(operation);
+        assert_eq!(pair.send(active, data_type, operations, &[("idempotency-key", key)]), Value::Null);
+    }
+    pair.cluster.plan.loss = 0;
+    pair.run(5_000);
+    assert_eq!(pair.read(other, data_type), pair.read(active, data_type));
+    pair.cluster.kill(active);
+    let key = last.1.map(|key| ("idempotency-key", key));
+    assert_eq!(pair.send(other, data_type, &[last.0], key.as_slice()), Value::Null);
+    pair.cluster.kill(other);
+    pair.cluster.thaw(survivor).expect("a thaw");
+    pair.run(2_000);
+    pair.read(survivor, data_type)
+}
+
+#[test]
+fn retry_passes_on_the_value_that_replaced_its_own() {
+    let field = |value| json!({"update": {"f": {"type": "lwwregister", "set": value}}});
+    for (data_type, first, second, expected) in [
+        ("mvregister", json!({"set": 1, "expires_in": 60}), json!({"set": 2}), json!([2])),
+        ("orset", json!({"add": [1, 2]}), json!({"add": [2]}), json!([1, 2])),
+        ("map", field(1), field(2), json!({"f": {"lwwregister": 2}})),
+    ] {
+        let unconfirmed = [(first.clone(), "first"), (second, "second")];
+        assert_eq!(value_after_both_holders_die(data_type, &unconfirmed, (first, Some("first"))), expected);
+    }
+}
+
+#[test]
+fn write_that_changes_nothing_passes_on_the_value_that_it_found() {
+    for (data_type, first, second, expected) in [
+        ("gset", json!({"add": [1]}), json!({"add": [1]}), json!([1])),
+        ("maxregister", json!({"set": 5}), json!({"set": 3}), json!(5)),
+        ("ivar", json!({"set": 1}), json!({"set": 1}), json!(1)),
+    ] {
+        for key in [None, Some("second")] {
+            let value = value_after_both_holders_die(data_type, &[(first.clone(), "first")], (second.clone(), key));
+            assert_eq!(value, expected, "{data_type}, key {key:?}");
+        }
+    }
+}

@@ -1,8 +1,8 @@
 //! Local writes: runs a transaction on the store and queues its delta in the outbox.
 
-use super::Node;
 use super::former_totals::FormerTotals;
 use super::writer_id::SpareWriterIds;
+use super::{Node, found_values};
 use crate::config::{FRAME_SLACK_BYTES, KeyLimits};
 use crate::dissemination::outbox::PendingWrite;
 use crate::effect::FrameId;
@@ -87,7 +87,7 @@ impl Node {
         turn: &mut Turn<'_>,
     ) -> Result<AppliedWrite, RequestError> {
         let (bound, is_partial) = (self.frame_max_bytes(), self.repair.is_partial());
-        let retention = self.writer.key_retention;
+        let (retention, has_fetched) = (self.writer.key_retention, self.fetched_at.is_some());
         // A batch must become visible atomically, so it must fit in one frame. A single removal may
         // span several.
         let may_cut = !is_batch && matches!(operations, [(.., Operation::Delete | Operation::RemoveFields(_))]);
@@ -115,7 +115,13 @@ impl Node {
                 return Err(RequestError::NotYet);
             }
             idempotency_key.as_ref().map_or(Ok(()), |it| it.write_record(write, stamp, retention))?;
-            if is_too_large(write) { Err(RequestError::BatchTooLarge(BatchLimit::Frame(bound))) } else { Ok(changed) }
+            if is_too_large(write) {
+                return Err(RequestError::BatchTooLarge(BatchLimit::Frame(bound)));
+            }
+            if !has_fetched || write.skipped().is_empty() {
+                return Ok((changed, Vec::new()));
+            }
+            Ok((changed, found_values::include(write, operations, bound - FRAME_SLACK_BYTES as usize)))
         };
         if may_cut && operations.iter().any(|(name, data_type, _)| self.store.is_large(name, *data_type)) {
             // Send the pending writes now. Otherwise this large transaction would overflow their
@@ -123,8 +129,12 @@ impl Node {
             self.flush_all(turn);
         }
         let writer = self.own_writer(turn);
-        let (made, changed) = self.transact(writer, observed, run, turn)?;
-        let after = made.map(|made| self.outbox.add(PendingWrite { idempotency_key, ..made }));
+        let (made, (changed, found)) = self.transact(writer, observed, run, turn)?;
+        let mut after = made.map(|made| self.outbox.add(PendingWrite { idempotency_key, ..made }));
+        if !found.is_empty() {
+            self.pass_on(&found, turn);
+            after = self.outbox.last_with_writes();
+        }
         Ok(AppliedWrite { after, changed })
     }
 
