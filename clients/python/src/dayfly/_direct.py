@@ -4,6 +4,7 @@ Errors are raised as httpx's exceptions, so that callers need not know which lib
 """
 
 import http.client
+import re
 import select
 import ssl
 import time
@@ -19,6 +20,42 @@ IDLE_CONNECTIONS_MAX = 32
 # A server may close an older connection just as a request is sent, which leaves a write in doubt.
 _IDLE_SECONDS_MAX = 5
 _CHUNK_BYTES = 64 << 10
+_PLAIN_HEAD = re.compile(rb"HTTP/1\.1 (200|404) ([ -~]*)\r\n((?:[\w-]+: [!-~][ -~]*\r\n){1,64})\r\n")
+
+
+class _FastResponse(http.client.HTTPResponse):
+    """Parses ordinary headers without the `email` package, which is a large part of a request's cost.
+
+    The base class handles every response whose head is incomplete or unusual.
+    """
+
+    def begin(self) -> None:
+        if not self._begin_plain():
+            super().begin()
+
+    def _begin_plain(self) -> bool:
+        """Consumes the head if the body has one declared length and the connection stays open."""
+        head = _PLAIN_HEAD.match(self.fp.peek())
+        if not head:
+            return False
+        message, headers = http.client.HTTPMessage(), {}
+        for line in head[3].decode().splitlines():
+            name, _, value = line.partition(": ")
+            message.set_raw(name, value)
+            headers[name.lower()] = value
+        length = headers.get("content-length", "")
+        if (
+            len(headers) != len(message)
+            or not (length.isdigit() and len(length) < 20)
+            or "transfer-encoding" in headers
+            or headers.get("connection", "keep-alive") != "keep-alive"
+        ):
+            return False
+        self.fp.read(head.end())
+        self.version, self.status, self.reason = 11, int(head[1]), head[2].decode().strip()
+        self.headers = self.msg = message
+        self.length, self.chunked, self.will_close = int(length), False, False
+        return True
 
 
 class Origin:
@@ -66,6 +103,7 @@ class Origin:
             if is_secure
             else http.client.HTTPConnection(host, self.url.port or 80, timeout=seconds)
         )
+        connection.response_class = _FastResponse
         try:
             connection.connect()
         except OSError as error:
@@ -92,7 +130,7 @@ class DirectResponse:
         self._response = connection.getresponse()
         self.status_code = self._response.status
         self.is_success = 200 <= self.status_code < 300
-        self.header_lines = self._response.msg.items()
+        self.header_lines = list(self._response.msg.raw_items())
         self.headers = {name.lower(): value for name, value in self.header_lines}
 
     def iter_bytes(self) -> Iterator[bytes]:
