@@ -25,6 +25,11 @@ export class Session {
   }
 
   export() {
+    return this._token();
+  }
+
+  /** Unlike `export`, this method is not bound, so a cached read can inline it. */
+  _token() {
     return this.opaque || (this.#writers.size > 0 ? (this.#encoded ||= encode(this.#writers)) : "");
   }
 

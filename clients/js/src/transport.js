@@ -202,7 +202,7 @@ export class Transport {
   }
 
   #sessionToken(/** @type {{admin?: boolean}} */ request) {
-    return request.admin || this.#options.session === false ? "" : this.session.export();
+    return request.admin || this.#options.session === false ? "" : this.session._token();
   }
 
   /** Puts the session's current token into the headers, and returns it; "" if there is none. */

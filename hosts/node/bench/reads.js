@@ -7,7 +7,7 @@ import { clusterName, setting } from "../../../clients/js/test/servers.js";
 import { startRedis } from "./redis.js";
 
 const KEYS = Array.from({ length: 1000 }, (_, at) => `setting:${at}`);
-/** More keys than the package keeps handles for. */
+/** As many keys as the package caches. */
 const MANY_KEYS = Array.from({ length: 10_000 }, (_, at) => `setting:${at}`);
 const VALUE = "v".repeat(32);
 const WARM_UP_ROUNDS = 2;

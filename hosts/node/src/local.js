@@ -10,6 +10,8 @@ import { ReadCache } from "./read-cache.js";
 export const LOCAL_URL = "http://embedded.invalid";
 /** How long consecutive reads may keep the event loop from running. */
 const TURN_MAX_MS = 5;
+/** How many cached reads may skip that check, in case an application's test has stopped `Date`. */
+const UNCHECKED_READS_MAX = 64;
 /** A stream is paused once this many of its chunks are unread. */
 const UNREAD_MAX = 16;
 const NO_BODY = Buffer.alloc(0);
@@ -25,6 +27,9 @@ export class LocalReplica {
    * @type {{began: number, next: Promise<void>} | undefined}
    */
   #turn;
+  /** The wall-clock time at which a cached read last checked the turn, and the reads since then. */
+  #turnCheckedAt = 0;
+  #uncheckedReads = 0;
 
   constructor(/** @type {Host} */ host) {
     this.#host = host;
@@ -65,7 +70,15 @@ export class LocalReplica {
    * @param {{parse: (text: string) => any}} parser
    */
   cached(path, sessionToken, parser) {
-    return this.#isClosed || this.#overdueTurn() ? undefined : this.#cache.get(path, sessionToken, parser);
+    if (this.#isClosed) return undefined;
+    // The cache needs the wall clock anyway. Until that ticks, the monotonic clock need not be read.
+    const now = Date.now();
+    if (now !== this.#turnCheckedAt || ++this.#uncheckedReads > UNCHECKED_READS_MAX) {
+      if (this.#overdueTurn()) return undefined;
+      this.#turnCheckedAt = now;
+      this.#uncheckedReads = 0;
+    }
+    return this.#cache.get(path, sessionToken, parser, now);
   }
 
   /**

@@ -13,7 +13,7 @@
 export const ENTRIES_MAX = 10_000;
 export const SIZE_MAX = 4 << 20;
 /** A full cache admits one miss in this many, so that a scan does not empty it. */
-const ADMIT_EVERY = 16;
+export const ADMIT_EVERY = 16;
 
 export class ReadCache {
   #host;
@@ -48,18 +48,19 @@ export class ReadCache {
    * @param {string} path
    * @param {string} sessionToken
    * @param {{parse: (text: string) => any}} parser
+   * @param {number} now The result of `Date.now()`.
    * @returns {{json?: {value: unknown}} | undefined}
    */
-  get(path, sessionToken, parser) {
-    if (!this.#removeOutdated()) return undefined;
+  get(path, sessionToken, parser, now) {
+    if (!this.#removeOutdated(now)) return undefined;
     const entry = this.#byPath.get(path);
     if (!entry || sessionToken !== this.#sessionToken) return this.#load(path, sessionToken, parser, !entry);
     return entry.text === undefined ? entry : { json: parser.parse(entry.text) };
   }
 
   /** Returns whether the remaining entries may be served. */
-  #removeOutdated() {
-    const [host, now] = [this.#host, Date.now()];
+  #removeOutdated(/** @type {number} */ now) {
+    const host = this.#host;
     if (host.version === this.#version && now === this.#checkedAt) return true;
     const outdated = host.outdatedReads();
     if (!outdated) {

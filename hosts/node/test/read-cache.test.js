@@ -5,7 +5,7 @@ import { createHash } from "node:crypto";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { Host } from "../src/host.js";
-import { ENTRIES_MAX, SIZE_MAX } from "../src/read-cache.js";
+import { ADMIT_EVERY, ENTRIES_MAX, SIZE_MAX } from "../src/read-cache.js";
 import { newCluster, open } from "./databases.js";
 
 const TYPES = ["lwwregister", "pncounter", "orset", "map", "ewflag"];
@@ -136,4 +136,23 @@ test("the cache is bounded by the number and the size of its entries", async (t)
     const held = tracked.calls - untracked.calls;
     assert.ok(untracked.calls > 0 && held > limit / 2 && held <= limit, `${held} entries of size ${size}`);
   }
+});
+
+test("a loop of cached reads lets the event loop run, even if the wall clock has stopped", async (t) => {
+  const db = await open(t);
+  stopClock(t);
+  const loop = { hasRun: false };
+  setImmediate().then(() => (loop.hasRun = true));
+  for (let reads = 0; reads < 1e7 && !loop.hasRun; reads++) await db.gcounter("n").get();
+  assert.ok(loop.hasRun);
+});
+
+test("handles of all types share one limit, and a key in frequent use replaces the oldest", async (t) => {
+  const db = await open(t);
+  const oldest = db.gcounter("a");
+  for (let n = 1; n < ENTRIES_MAX; n++) db.ewflag(`${n}`);
+  assert.equal(db.gcounter("a"), oldest);
+  const handles = Array.from({ length: ADMIT_EVERY }, () => db.orset("a"));
+  assert.equal(db.orset("a"), handles.at(-1));
+  assert.notEqual(db.gcounter("a"), oldest);
 });
