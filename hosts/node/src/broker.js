@@ -4,9 +4,8 @@
 
 import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
-import tls from "node:tls";
-import amqp from "amqplib/callback_api";
 import { BrokerChannel, replyOf } from "./broker-channel.js";
+import { loadAmqp, loadTls } from "./lazy.cjs";
 
 /**
  * @typedef {import("./broker-channel.js").Variant} Variant
@@ -60,7 +59,7 @@ export class BrokerAdapter {
 class BrokerConnection {
   #report;
   #abort = new AbortController();
-  /** @type {amqp.Connection | undefined} */
+  /** @type {import("amqplib/callback_api").Connection | undefined} */
   #model;
   /** @type {Map<number, BrokerChannel>} */
   #channels = new Map();
@@ -88,9 +87,9 @@ class BrokerConnection {
       noDelay: true,
       signal: this.#abort.signal,
       clientProperties: { connection_name: endpoint.name },
-      ca: endpoint.tls && endpoint.ca ? [...tls.rootCertificates, readAuthority(endpoint.ca)] : undefined,
+      ca: endpoint.tls && endpoint.ca ? [...loadTls().rootCertificates, readAuthority(endpoint.ca)] : undefined,
     };
-    amqp.connect(address, options, (error, model) => {
+    loadAmqp().connect(address, options, (error, model) => {
       // amqplib drops the code and text of a rejected `connection.open`, which may be temporary.
       if (error?.message.startsWith("Expected ConnectionOpenOk")) {
         const reason = `no access to vhost ${endpoint.vhost}: it is missing, forbidden, down or at its connection limit`;

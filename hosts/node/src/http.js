@@ -1,7 +1,7 @@
 // Serves the HTTP API with node:http. The runtime component checks tokens, origins and host names.
 
 import { once } from "node:events";
-import { createServer, STATUS_CODES } from "node:http";
+import { loadHttp } from "./lazy.cjs";
 
 /**
  * @typedef {import("./host.js").Host} Host
@@ -67,6 +67,7 @@ export function createHandler(/** @type {Host} */ host) {
 export async function listen(host, handler, address) {
   const [, ipv6, name, port] = /^(?:\[(.+)\]:|([^:]+):)?(\d+)$/.exec(String(address)) ?? [];
   if (!(Number(port) < 2 ** 16)) throw new TypeError(`cannot listen on ${address}: expected PORT or ADDRESS:PORT`);
+  const { createServer } = loadHttp();
   const server = createServer(SERVER_OPTIONS, handler).listen(Number(port), ipv6 ?? name ?? "127.0.0.1");
   await once(server.on("clientError", rejectUnreadable), "listening");
   server.on("error", (error) => host.log("error", `cannot accept a connection: ${error.message}`));
@@ -145,6 +146,7 @@ function setTransportHeaders(response, length) {
 function rejectUnreadable({ code }, socket) {
   if (!socket.writable) return;
   const status = code === "HPE_HEADER_OVERFLOW" ? 431 : code === "ERR_HTTP_REQUEST_TIMEOUT" ? 408 : 400;
+  const { STATUS_CODES } = loadHttp();
   socket.end(`HTTP/1.1 ${status} ${STATUS_CODES[status]}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n`);
   // After a timeout the parser still works, and must not accept the rest of the request.
   if (status === 408) socket.destroy();
