@@ -1,4 +1,4 @@
-//! A global allocator that caches a few freed blocks of each small size, like glibc's `tcache`.
+//! A global allocator that caches freed blocks of each small size, like glibc's `tcache`.
 //!
 //! Each request allocates and frees dozens of small blocks, and the default WebAssembly allocator
 //! splits and coalesces blocks every time. That allocator still backs the cache, because its
@@ -12,18 +12,19 @@ const ALIGN: usize = 8;
 /// Number of size classes. The sizes are 4, 12, 20, … bytes, which the underlying allocator serves
 /// without padding.
 const CLASSES: usize = 66;
-/// Number of freed blocks cached per size class, which adds up to at most 70 kB.
-const CACHED_BLOCKS: usize = 4;
+/// The bytes cached per size class. A confirm frees the blocks of a whole write batch at once, and
+/// the next batch needs them again.
+const CACHED_BYTES: usize = 8 << 10;
 
+/// A stack of freed blocks, each of which starts with a pointer to the next.
 struct FreeList {
-    count: Cell<usize>,
-    blocks: [Cell<*mut u8>; CACHED_BLOCKS],
+    bytes: Cell<usize>,
+    first: Cell<*mut u8>,
 }
 
 thread_local! {
-    static FREE_LISTS: [FreeList; CLASSES] = const {
-        [const { FreeList { count: Cell::new(0), blocks: [const { Cell::new(null_mut()) }; CACHED_BLOCKS] } }; CLASSES]
-    };
+    static FREE_LISTS: [FreeList; CLASSES] =
+        const { [const { FreeList { bytes: Cell::new(0), first: Cell::new(null_mut()) } }; CLASSES] };
 }
 
 struct CachingAllocator;
@@ -35,29 +36,35 @@ static ALLOCATOR: CachingAllocator = CachingAllocator;
 /// it is not cached.
 fn class_of(layout: Layout) -> Option<(usize, Layout)> {
     let class = Some((layout.size() + 3) / ALIGN).filter(|class| *class < CLASSES && layout.align() <= ALIGN)?;
-    Some((class, Layout::from_size_align(class * ALIGN + 4, ALIGN).ok()?))
+    Some((class, Layout::from_size_align((class * ALIGN + 4).max(size_of::<*mut u8>()), ALIGN).ok()?))
 }
 
 // SAFETY: every block is allocated from and returned to `System` with its class's layout, whose
-// size and alignment suffice for any request in that class. A cached block is handed out only once.
+// size and alignment suffice for any request in that class, and for a pointer. A cached block is
+// handed out only once.
 unsafe impl GlobalAlloc for CachingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let Some((class, layout)) = class_of(layout) else { return unsafe { System.alloc(layout) } };
         FREE_LISTS.with(|all| {
-            let FreeList { count, blocks } = &all[class];
-            let Some(last) = count.get().checked_sub(1) else { return unsafe { System.alloc(layout) } };
-            count.set(last);
-            blocks[last].get()
+            let (FreeList { bytes, first }, block) = (&all[class], all[class].first.get());
+            if block.is_null() {
+                return unsafe { System.alloc(layout) };
+            }
+            bytes.set(bytes.get() - layout.size());
+            first.set(unsafe { block.cast::<*mut u8>().read() });
+            block
         })
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         let Some((class, layout)) = class_of(layout) else { return unsafe { System.dealloc(block, layout) } };
         FREE_LISTS.with(|all| {
-            let FreeList { count, blocks } = &all[class];
-            let Some(free) = blocks.get(count.get()) else { return unsafe { System.dealloc(block, layout) } };
-            free.set(block);
-            count.set(count.get() + 1);
+            let FreeList { bytes, first } = &all[class];
+            if bytes.get() >= CACHED_BYTES {
+                return unsafe { System.dealloc(block, layout) };
+            }
+            bytes.set(bytes.get() + layout.size());
+            unsafe { block.cast::<*mut u8>().write(first.replace(block)) };
         });
     }
 

@@ -46,6 +46,8 @@ pub use dayfly_crypto as keys;
 // Modules of private layers, re-exported for tests and benchmarks.
 pub use dissemination::snapshot;
 pub use ids::{clock, digest, dot, intervals};
+#[doc(hidden)]
+pub use structures::bytes::compare as compare_bytes;
 pub use structures::{codec, sketch};
 pub use values::{catalog, cell, json, number, payload};
 pub use wire::{chunk, compact, frame, packed, short_dots};

@@ -296,7 +296,7 @@ impl Replica {
         for body in bodies {
             self.calls.messages += 1;
             if let Some(plain) = self.sealing.unseal_received(&mut self.node, body, turn)
-                && let Some((frame, writes)) = self.open(&plain)
+                && let Some((frame, writes)) = self.open(&plain, true)
             {
                 self.handle_frame(frame, writes, body.len(), turn);
             }

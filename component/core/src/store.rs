@@ -11,6 +11,7 @@ mod baselines;
 mod cells;
 mod compare;
 mod counters;
+mod deadline_index;
 mod duplicate_increments;
 mod ended_ttls;
 mod exact;
@@ -44,6 +45,7 @@ mod writers;
 use std::collections::BTreeSet;
 
 use crate::ids::digest::Digest;
+use crate::structures::blocks::BlockPosition;
 use attempts::RetryIndex;
 use baselines::DeletedTotals;
 use cells::{CellState, CellTable};
@@ -108,6 +110,8 @@ pub struct Store {
     /// its peers.
     pub ttl_format: TtlFormat,
     touched: Touched,
+    /// Where the last search in a large set ended. A write looks up the same element several times.
+    element_hint: std::cell::Cell<BlockPosition>,
     /// Changes that views and triggers have not processed yet.
     pub feed: ChangeFeed,
     /// Number of baseline entries, which record partial deletions of counters. It is normally 0,

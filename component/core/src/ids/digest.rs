@@ -80,11 +80,10 @@ impl DigestKeys {
 /// not resist deliberate collisions.
 pub fn hash<'t>(texts: impl IntoIterator<Item = &'t [u8]>) -> u64 {
     texts.into_iter().fold(0, |hash, text| {
-        let words = text.chunks(8).map(|bytes| {
-            let mut word = [0; 8];
-            word[..bytes.len()].copy_from_slice(bytes);
-            u64::from_le_bytes(word)
-        });
+        // A copy of variable length would be a call into the host.
+        let (whole, rest) = text.as_chunks();
+        let last = (!rest.is_empty()).then(|| rest.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte)));
+        let words = whole.iter().copied().map(u64::from_le_bytes).chain(last);
         words.chain([text.len() as u64]).fold(hash, |hash, word| mix(hash.rotate_left(5) ^ word))
     })
 }

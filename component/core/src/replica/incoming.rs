@@ -12,14 +12,16 @@ use crate::wire::writes::EncodedWrites;
 
 impl Replica {
     /// Decodes a frame with [`Frame::open`]. If the frame is invalid, counts it as dropped and
-    /// returns `None`.
-    pub(super) fn open<'a>(&mut self, body: &'a [u8]) -> Option<(Frame, EncodedWrites<'a>)> {
+    /// returns `None`. The inbox echoes this replica's own deltas, whose writes are skipped.
+    pub(super) fn open<'a>(&mut self, body: &'a [u8], is_from_inbox: bool) -> Option<(Frame, EncodedWrites<'a>)> {
         self.node.counts.received.frames += 1;
         self.node.counts.received.bytes += body.len() as u64;
         let frame = if body.len() > self.node.frame_max_bytes() + HEADER_MAX_BYTES {
             Err(FrameDecodeError::Codec(CodecError::TrailingBytes))
         } else {
-            Frame::open(body, &self.node.config.cluster)
+            Frame::open_unless(body, &self.node.config.cluster, |sender| {
+                is_from_inbox && sender.name == self.node.name && sender.incarnation == self.node.incarnation
+            })
         };
         match frame {
             Ok(opened) => return Some(opened),

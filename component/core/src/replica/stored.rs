@@ -57,7 +57,7 @@ impl Replica {
         for body in bodies {
             self.node.log.note_replayed(body.len());
             let Some(body) = self.sealing.unseal_replayed(&mut self.node, body) else { continue };
-            let Some((frame, writes)) = self.open(&body) else { continue };
+            let Some((frame, writes)) = self.open(&body, false) else { continue };
             self.sealing.note_replayed(&self.node, frame.log.snapshot, frame.complete);
             self.node.log.merge(frame.log);
             match frame.body {

@@ -5,11 +5,12 @@ use std::ops::{Index, IndexMut};
 use std::rc::Rc;
 
 use crate::structures::blocks::{BlockPosition, Blocks};
+use crate::structures::bytes::compare;
 use crate::structures::pages::Pages;
 use crate::values::cell::Cell;
 
 /// Estimated size of a cell and its index slot in WebAssembly, without its name and path.
-const CELL_BYTES: usize = 80;
+const CELL_BYTES: usize = 64;
 /// Estimated overhead of allocating a name or a path.
 const ALLOCATION_BYTES: usize = 16;
 
@@ -18,22 +19,63 @@ pub(super) struct CellState {
     pub cell: Cell,
     /// Table slots of the cell's live entries, sorted by set element and then by dot.
     pub entries: Blocks<u32>,
-    /// Number of this cell's entries that are stored inside their writer's `Writer` struct, and so
-    /// are not listed in `entries`.
-    pub inline_count: u32,
-    /// For counters, the number of entries that are superseded by a newer entry of the same writer.
-    pub outdated: u32,
-    /// For counters, the sum of each writer's newest entry. An `i128` would add padding.
+    /// For counters, the sum of each writer's newest entry, less the part in `tally`.
+    small_total: i32,
+    tally: Option<Box<CounterTally>>,
+}
+
+/// The cached values that only a counter with a large total or many writers needs.
+#[derive(Default, PartialEq)]
+struct CounterTally {
+    /// An `i128` would need a larger alignment.
     total: [u8; 16],
+    inline_count: u32,
+    outdated: u32,
+}
+
+impl CounterTally {
+    fn total(&self) -> i128 {
+        i128::from_le_bytes(self.total)
+    }
 }
 
 impl CellState {
+    /// Returns the sum of each writer's newest entry in a counter.
     pub fn total(&self) -> i128 {
-        i128::from_le_bytes(self.total)
+        i128::from(self.small_total) + self.tally.as_deref().map_or(0, CounterTally::total)
     }
 
     pub fn add_to_total(&mut self, amount: i128) {
-        self.total = (self.total() + amount).to_le_bytes();
+        match i32::try_from(i128::from(self.small_total) + amount) {
+            Ok(sum) => self.small_total = sum,
+            Err(_) => self.update_tally(|tally| tally.total = (tally.total() + amount).to_le_bytes()),
+        }
+    }
+
+    /// Returns the number of entries that are stored inside their writer's `Writer` struct, and so
+    /// are not listed in `entries`.
+    pub fn inline_count(&self) -> u32 {
+        self.tally.as_ref().map_or(0, |tally| tally.inline_count)
+    }
+
+    pub fn add_to_inline_count(&mut self, count: i32) {
+        self.update_tally(|tally| tally.inline_count = tally.inline_count.strict_add_signed(count));
+    }
+
+    /// Returns the number of a counter's entries that a newer entry of the same writer supersedes.
+    pub fn outdated(&self) -> u32 {
+        self.tally.as_ref().map_or(0, |tally| tally.outdated)
+    }
+
+    pub fn add_to_outdated(&mut self, count: i32) {
+        if count != 0 {
+            self.update_tally(|tally| tally.outdated = tally.outdated.strict_add_signed(count));
+        }
+    }
+
+    fn update_tally(&mut self, update: impl FnOnce(&mut CounterTally)) {
+        update(self.tally.get_or_insert_default());
+        self.tally.take_if(|tally| **tally == CounterTally::default());
     }
 }
 
@@ -108,7 +150,7 @@ impl CellTable {
             equal_fields.for_each(|(own, other)| *own = Rc::clone(other));
         }
         self.bytes += cell_bytes(&cell) + if is_new_key { name_bytes(&cell.name) } else { 0 };
-        let state = CellState { cell, entries: Blocks::new(), inline_count: 0, outdated: 0, total: [0; 16] };
+        let state = CellState { cell, entries: Blocks::new(), small_total: 0, tally: None };
         let number = match self.free.pop() {
             Some(number) => {
                 self[number] = state;
@@ -137,11 +179,12 @@ impl CellTable {
     }
 
     fn search(&self, cell: &Cell) -> Result<BlockPosition, BlockPosition> {
-        let order = |number: &u32| -> Ordering { self[*number].cell.cmp(cell) };
-        let hint = &self.hints[usize::from(cell.name.starts_with('\0'))];
-        let found = self.sorted.search_beside(hint.get(), order).unwrap_or_else(|| self.sorted.search(order));
-        hint.set(found.unwrap_or_else(|place| place));
-        found
+        let order = |number: &u32| -> Ordering {
+            let other = &self[*number].cell;
+            compare(other.name.as_bytes(), cell.name.as_bytes())
+                .then_with(|| other.within_key().cmp(&cell.within_key()))
+        };
+        self.sorted.search_from(&self.hints[usize::from(cell.name.starts_with('\0'))], order)
     }
 
     /// Asserts the order of the index and the size estimate.

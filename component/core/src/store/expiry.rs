@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::deadline_index::DeadlineIndex;
 use super::lifetime::{Lifetime, precedes};
 use super::records::{COLLECTED_MAX, holds_records};
 use super::{CellRef, EntryRef, Store};
@@ -50,7 +51,7 @@ pub(super) struct Deadlines {
     now: Timestamp,
     /// TTL metadata entries, ordered by deadline. Every expired item has at least one entry here
     /// that is due at or before `now`.
-    pending: BTreeSet<(Timestamp, u32)>,
+    pending: DeadlineIndex,
     /// Slots removed from `pending` because their deadline passed without the item expiring, for
     /// example because a concurrent write extended the TTL. They move back when an expiry entry of
     /// that item is added or removed.
@@ -83,8 +84,8 @@ impl Store {
             return;
         }
         self.expiring_keys.clear_cache();
-        let crossed = self.deadlines.pending.range((before.min(now).plus_ms(1), 0)..=(before.max(now), u32::MAX));
-        for slot in crossed.map(|(_, slot)| *slot).collect::<Vec<_>>() {
+        let crossed = self.deadlines.pending.starting_at(before.min(now).plus_ms(1));
+        for slot in crossed.take_while(|(at, _)| *at <= before.max(now)).map(|(_, slot)| slot).collect::<Vec<_>>() {
             let entry = self.table.get(slot);
             let (cell, payload) = (entry.cell, entry.payload.clone());
             self.report_change(cell, &payload);
@@ -106,16 +107,16 @@ impl Store {
     }
 
     pub(super) fn has_passed_deadlines(&self) -> bool {
-        self.deadlines.pending.first().is_some_and(|(at, _)| *at <= self.now())
+        self.deadlines.pending.first().is_some_and(|at| at <= self.now())
     }
 
     pub(super) fn cells_with_passed_deadlines(&self) -> impl Iterator<Item = &Cell> {
-        self.deadlines.pending.range(..=(self.now(), u32::MAX)).map(|(_, slot)| self.cell_of(EntryRef(*slot)))
+        self.deadlines.pending.due_by(self.now()).map(|slot| self.cell_of(EntryRef(slot)))
     }
 
     /// Returns the earliest deadline that [`Self::collect_expired`] has not processed yet.
     pub fn oldest_deadline(&self) -> Option<Timestamp> {
-        self.deadlines.pending.first().map(|(at, _)| *at).into_iter().chain(self.oldest_sequenced_deadline()).min()
+        self.deadlines.pending.first().into_iter().chain(self.oldest_sequenced_deadline()).min()
     }
 
     /// Returns the earliest deadline among the TTL metadata entries added since the last call.
@@ -125,14 +126,14 @@ impl Store {
 
     /// Returns the next time at which an item may expire and disappear from reads.
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        self.deadlines.pending.range((self.now().plus_ms(1), 0)..).next().map(|(at, _)| *at)
+        self.deadlines.pending.starting_at(self.now().plus_ms(1)).next().map(|(at, _)| at)
     }
 
     /// Removes the values and the library-generated idempotency keys that expired at or before
     /// `horizon`, at most `COLLECTED_MAX` of each. Returns whether the state changed.
     pub fn collect_expired(&mut self, horizon: Timestamp) -> bool {
-        let due = self.deadlines.pending.range(..=(horizon, u32::MAX)).take(COLLECTED_MAX);
-        let items: BTreeSet<ItemKey> = due.map(|(_, slot)| self.item_key(EntryRef(*slot))).collect();
+        let due = self.deadlines.pending.due_by(horizon).take(COLLECTED_MAX);
+        let items: BTreeSet<ItemKey> = due.map(|slot| self.item_key(EntryRef(slot))).collect();
         let (mut removed, mut kept, mut unfinished) = (DotSet::default(), Vec::new(), BTreeSet::new());
         let mut budget = KEY_ENTRIES_MAX;
         for (cell, element) in &items {
@@ -181,7 +182,7 @@ impl Store {
         // if `mark_outlived` has just taken it out, so that a later collection removes it.
         for (EntryRef(slot), at) in kept.into_iter().filter(|(entry, _)| outlived.remove(&entry.0)) {
             emptied.insert(slot, at);
-            pending.insert((at, slot));
+            pending.insert(at, slot);
         }
         has_changed
     }
@@ -216,8 +217,8 @@ impl Store {
                     // with later deadlines are collected at the same time.
                     for EntryRef(slot) in it.metadata() {
                         let indexed = self.deadlines.emptied.insert(slot, at).unwrap_or(self.deadline_of(slot));
-                        self.deadlines.pending.remove(&(indexed, slot));
-                        self.deadlines.pending.insert((at, slot));
+                        self.deadlines.pending.remove(indexed, slot);
+                        self.deadlines.pending.insert(at, slot);
                     }
                 }
                 (false, _) => {}
@@ -248,7 +249,7 @@ impl Store {
             let own = self.deadline_of(entry.0);
             let Deadlines { pending, outlived, emptied, .. } = &mut self.deadlines;
             let at = emptied.get(&entry.0).copied().unwrap_or(own);
-            if at <= horizon && pending.remove(&(at, entry.0)) {
+            if at <= horizon && pending.remove(at, entry.0) {
                 emptied.remove(&entry.0);
                 outlived.insert(entry.0);
             }
@@ -303,7 +304,7 @@ impl Store {
             return self.index_record(slot);
         }
         self.deadlines.with_generations += usize::from(!is_plain);
-        self.deadlines.pending.insert((at, slot));
+        self.deadlines.pending.insert(at, slot);
         self.deadlines.earliest_added = Some(self.deadlines.earliest_added.map_or(at, |other| other.min(at)));
         self.note_ttl_addition(EntryRef(slot));
         self.recheck_item(slot);
@@ -321,7 +322,7 @@ impl Store {
         self.recheck_item(slot);
         self.deadlines.with_generations -= usize::from(!is_plain);
         let at = self.deadlines.emptied.remove(&slot).unwrap_or(at);
-        self.deadlines.pending.remove(&(at, slot));
+        self.deadlines.pending.remove(at, slot);
     }
 
     /// Marks an item as changed after one of its TTL entries was added or removed. That can change
@@ -337,7 +338,7 @@ impl Store {
             for other in self.entries_of_element(expiry_entries, &target).collect::<Vec<_>>() {
                 if self.deadlines.outlived.remove(&other.0) {
                     let at = self.deadline_of(other.0);
-                    self.deadlines.pending.insert((at, other.0));
+                    self.deadlines.pending.insert(at, other.0);
                 }
             }
         }
@@ -352,7 +353,8 @@ impl Store {
         let indexed = |slot: u32| (self.deadlines.emptied.get(&slot).copied().unwrap_or(deadline(slot)), slot);
         let mut all: Vec<_> = cells.flat_map(|(_, found)| self.entries(found)).map(|entry| indexed(entry.0)).collect();
         let Deadlines { pending, outlived, .. } = &self.deadlines;
-        let mut known: Vec<_> = pending.iter().copied().chain(outlived.iter().map(|slot| indexed(*slot))).collect();
+        let mut known: Vec<_> =
+            pending.starting_at(Timestamp(0)).chain(outlived.iter().map(|slot| indexed(*slot))).collect();
         all.sort_unstable();
         known.sort_unstable();
         assert_eq!(known, all, "the deadline indexes do not match the expiry entries in the store");

@@ -12,6 +12,7 @@ use crate::ids::digest::Digest;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::structures::blocks::BlockPosition;
+use crate::structures::bytes::compare;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::{Payload, dependency, request, total};
 
@@ -52,6 +53,8 @@ impl JoinStats {
 const WRITER_BYTES: usize = 34;
 const FULL_WRITER_BYTES: usize = 160;
 pub(super) const ENTRY_BYTES: usize = 60;
+/// A set with more entries than this is searched from where the last such search ended.
+const HINTED_ABOVE: usize = 32;
 
 impl Store {
     /// Creates an empty store.
@@ -216,7 +219,7 @@ impl Store {
     /// Returns the number of live entries in a cell.
     pub fn entry_count_of(&self, cell: CellRef) -> usize {
         let state = &self.cells[cell.0];
-        state.entries.len() + state.inline_count as usize
+        state.entries.len() + state.inline_count() as usize
     }
 
     /// Iterates over the live entries of a set that hold `element`.
@@ -282,7 +285,14 @@ impl Store {
         let of_slot = |slot: &u32| compare(state.cell.leaf.element(&self.table.get(*slot).payload), element);
         // Never return `Equal`, so that the binary search finds the lower bound of the matching
         // entries.
-        state.entries.search(|slot| of_slot(slot).then(Ordering::Greater)).unwrap_or_else(|place| place)
+        self.search_set(state, |slot| of_slot(slot).then(Ordering::Greater)).unwrap_or_else(|place| place)
+    }
+
+    fn search_set(&self, state: &CellState, order: impl Fn(&u32) -> Ordering) -> Result<BlockPosition, BlockPosition> {
+        if state.entries.len() <= HINTED_ABOVE {
+            return state.entries.search(&order);
+        }
+        state.entries.search_from(&self.element_hint, order)
     }
 
     /// Returns the newest entry of `writer` in a counter. Only this entry contributes to the
@@ -338,7 +348,7 @@ impl Store {
         if leaf.is_counter() {
             let contribution = self.contribution(state, place, state.entries.get(place), writer, &payload);
             self.cells[cell].add_to_total(contribution.amount);
-            self.cells[cell].outdated += u32::from(!contribution.is_only);
+            self.cells[cell].add_to_outdated(i32::from(!contribution.is_only));
             self.deleted_totals.note_arrival(&self.cells[cell].cell, self.writers.get(writer).id());
             self.sums.note_total(&self.cells[cell].cell, self.writers.get(writer).id());
         } else if leaf == DataType::Fold {
@@ -368,7 +378,7 @@ impl Store {
     pub(super) fn unlink(&mut self, slot: u32) -> Entry {
         let entry = self.unlink_keeping_cell(slot);
         let state = &self.cells[entry.cell];
-        if state.entries.is_empty() && state.inline_count == 0 {
+        if state.entries.is_empty() && state.inline_count() == 0 {
             self.cells.remove(entry.cell);
             let cell = &self.cells[entry.cell].cell;
             self.cells_removed += 1;
@@ -397,7 +407,7 @@ impl Store {
             let next = state.entries.range(place, state.entries.end()).nth(1);
             let contribution = self.contribution(state, place, next, writer, &entry.payload);
             self.cells[cell].add_to_total(-contribution.amount);
-            self.cells[cell].outdated -= u32::from(!contribution.is_only);
+            self.cells[cell].add_to_outdated(-i32::from(!contribution.is_only));
         }
         if leaf == DataType::Expiry {
             self.unmet_dependencies.remove(&slot);
@@ -499,7 +509,7 @@ impl Store {
         // the dangling pointers of empty slices.
         match leaf.is_set() {
             false => state.entries.search(|slot| by_dot(*slot)),
-            true => state.entries.search(|slot| {
+            true => self.search_set(state, |slot| {
                 compare(leaf.element(&self.table.get(*slot).payload), element).then_with(|| by_dot(*slot))
             }),
         }
@@ -591,7 +601,7 @@ impl Store {
             if cell.leaf.is_counter() {
                 assert_eq!(
                     entries().count() - newest.len(),
-                    state.outdated as usize,
+                    state.outdated() as usize,
                     "a counter's cached count of superseded entries is wrong"
                 );
             }
@@ -623,13 +633,4 @@ impl Store {
 /// store.
 pub(super) fn missing<T>() -> T {
     panic!("a live entry is missing from its cell's index")
-}
-
-/// Compares two byte strings lexicographically. Avoids calling `memcmp` in the common case that the
-/// first 8 bytes differ.
-fn compare(one: &[u8], other: &[u8]) -> Ordering {
-    match (one.first_chunk(), other.first_chunk()) {
-        (Some(first), Some(second)) if first != second => u64::from_be_bytes(*first).cmp(&u64::from_be_bytes(*second)),
-        _ => one.cmp(other),
-    }
 }

@@ -123,8 +123,12 @@ impl Writer {
                 LiveIter::Plain(self.plain_live().filter(|live| (low..=high).contains(&live.seq())).into_iter())
             }
             WriterRepr::Full(full) => {
+                let from = full.place(low);
+                if low == high {
+                    return LiveIter::Plain(full.live.get(from).filter(|live| live.seq() == low).into_iter());
+                }
                 let to = high.checked_add(1).map_or(full.live.end(), |after| full.place(after));
-                LiveIter::Full(full.live.range(full.place(low), to))
+                LiveIter::Full(full.live.range(from, to))
             }
         }
     }

@@ -14,6 +14,7 @@
 //! by a quarter at a time, and shrink when their capacity exceeds both twice their length and 8.
 //! Adjacent blocks that together fit into half a block are merged.
 
+use std::cell::Cell;
 use std::cmp::Ordering;
 use std::fmt;
 use std::iter::FusedIterator;
@@ -167,9 +168,20 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         self.search_block(number, order)
     }
 
+    /// Works like `search`, but first looks beside `hint`, and leaves the result there.
+    pub fn search_from(
+        &self,
+        hint: &Cell<BlockPosition>,
+        order: impl Fn(&T) -> Ordering,
+    ) -> Result<BlockPosition, BlockPosition> {
+        let found = self.search_beside(hint.get(), &order).unwrap_or_else(|| self.search(&order));
+        hint.set(found.unwrap_or_else(|place| place));
+        found
+    }
+
     /// Works like `search`, but returns `None` unless the result lies within a few elements of
     /// `hint`, which may be a stale position.
-    pub fn search_beside(
+    fn search_beside(
         &self,
         hint: BlockPosition,
         mut order: impl FnMut(&T) -> Ordering,

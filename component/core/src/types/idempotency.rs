@@ -64,7 +64,8 @@ impl IdempotencyRetention {
 
 impl IdempotencyKey {
     fn digest_text(&self) -> String {
-        format!("{:016x}", self.digest)
+        let digit = |at: u32| char::from(b"0123456789abcdef"[(self.digest >> (4 * at)) as usize & 15]);
+        (0..16).rev().map(digit).collect()
     }
 
     /// Prefixes the key with `scope`, so that the keys of different authenticated users cannot
@@ -224,6 +225,11 @@ impl IdempotencyKey {
         let replaced = self.replaced_records(store);
         if is_removal || kind == IdempotencyKeyKind::Caller {
             write.lift_limit();
+        }
+        if let [former] = replaced[..]
+            && write.store().sequenced_key_bytes() + payload.len() <= retention.sequenced_bytes
+        {
+            return Ok(write.replace_entry(former, &request::cell(), &payload)?);
         }
         write.drop_entries(replaced);
         if kind == IdempotencyKeyKind::Sequenced {

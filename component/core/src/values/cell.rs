@@ -69,6 +69,11 @@ impl Cell {
         Self { name: name.into(), key_type, path: Vec::new(), leaf: key_type, generation: 0 }
     }
 
+    /// Returns the fields by which cells with the same name are sorted.
+    pub fn within_key(&self) -> (DataType, &[Rc<str>], DataType, u64) {
+        (self.key_type, &self.path, self.leaf, self.generation)
+    }
+
     /// Returns a copy of this cell with the `generation` field replaced.
     pub fn in_generation(&self, generation: u64) -> Self {
         Self { generation, ..self.clone() }

@@ -62,7 +62,9 @@ impl Formats {
     }
 
     fn split_suffix(tagged: &str) -> Option<(&str, Self)> {
-        tagged.rsplit_once('+').and_then(|(host, formats)| Some((host, Self(formats.parse().ok()?))))
+        // This runs several times per request, and `rsplit_once` is slow on short strings.
+        let at = tagged.bytes().rposition(|byte| byte == b'+')?;
+        Some((&tagged[..at], Self(tagged[at + 1..].parse().ok()?)))
     }
 }
 

@@ -274,6 +274,15 @@ impl Frame {
     /// Decodes a frame but leaves its state delta empty, and returns the encoded delta separately
     /// for incremental decoding. An [`OverlayDelta`] is always decoded in full.
     pub fn open<'a>(bytes: &'a [u8], cluster: &str) -> Result<(Self, EncodedWrites<'a>), FrameDecodeError> {
+        Self::open_unless(bytes, cluster, |_| false)
+    }
+
+    /// Works like [`Self::open`], but skips the writes of a delta whose sender `is_ignored`.
+    pub fn open_unless<'a>(
+        bytes: &'a [u8],
+        cluster: &str,
+        is_ignored: impl FnOnce(&MemberRecord) -> bool,
+    ) -> Result<(Self, EncodedWrites<'a>), FrameDecodeError> {
         let mut reader = ByteReader::new(bytes);
         match reader.byte()? {
             VERSION => {}
@@ -307,6 +316,7 @@ impl Frame {
             _ => return Err(CodecError::Malformed("unknown frame kind").into()),
         };
         let writes = match &body {
+            FrameBody::Delta(_) if is_ignored(&sender) => reader.take(reader.len()).map(|_| EncodedWrites::none())?,
             FrameBody::Delta(_) | FrameBody::Share(_) | FrameBody::Lease(_) | FrameBody::RepairResponse(_) => {
                 EncodedWrites::of_chunk(reader.take(reader.len())?)?
             }

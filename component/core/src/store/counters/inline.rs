@@ -26,7 +26,7 @@ impl Store {
             self.table.remove(slot);
             let state = &mut self.cells[cell];
             state.entries.remove_at(place);
-            state.inline_count += 1;
+            state.add_to_inline_count(1);
             self.inline_count += 1;
         }
     }
@@ -41,7 +41,7 @@ impl Store {
             .expect_err("an entry stored inline in its writer must not also be in its cell's index");
         let state = &mut self.cells[cell];
         state.entries.insert_at(place, slot);
-        state.inline_count -= 1;
+        state.add_to_inline_count(-1);
         self.inline_count -= 1;
         self.writers.get_mut(writer).move_to_table(slot);
         Some(slot)
@@ -50,7 +50,7 @@ impl Store {
     /// Iterates over the slots of a counter's entries that are stored inline in writer records.
     /// This scans all writers, which is acceptable because reads use the cached sum instead.
     pub(in crate::store) fn inline_entries(&self, cell: u32) -> impl DoubleEndedIterator<Item = u32> + '_ {
-        let some = (self.cells[cell].inline_count > 0).then(|| self.writers.iter());
+        let some = (self.cells[cell].inline_count() > 0).then(|| self.writers.iter());
         let inline_entry = some
             .into_iter()
             .flatten()

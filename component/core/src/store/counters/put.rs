@@ -68,7 +68,7 @@ impl Store {
         let writer = self.writers.insert(writer, absent);
         self.writers.get_mut(writer).init_inline(cell, last, short, self.save_version);
         let state = &mut self.cells[cell];
-        state.inline_count += 1;
+        state.add_to_inline_count(1);
         state.add_to_total(total);
         self.inline_count += 1;
         self.touch(cell, &[]);
@@ -144,7 +144,7 @@ impl Store {
         let cell = cells.index(self, new.cell);
         let state = &mut self.cells[cell];
         let entry = self.table.get_mut(slot);
-        if entry.cell != cell || state.outdated > 0 {
+        if entry.cell != cell || state.outdated() > 0 {
             return false;
         }
         state.add_to_total(total::amount(new.leaf, new.payload) - total::amount(new.leaf, &entry.payload));

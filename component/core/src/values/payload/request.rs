@@ -106,7 +106,9 @@ fn split_client(text: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 fn decimal(digits: &[u8]) -> Option<u64> {
-    let append = |number: u64, digit: &u8| number.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into());
+    // In WebAssembly, `checked_mul` is a 128-bit multiplication.
+    let times_ten = |number: u64| (number <= u64::MAX / 10).then(|| number * 10);
+    let append = |number, digit: &u8| times_ten(number)?.checked_add(char::from(*digit).to_digit(10)?.into());
     digits.iter().try_fold(0, append).filter(|_| !digits.is_empty())
 }
 
@@ -123,7 +125,7 @@ const KEY_OFFSET: usize = 3;
 /// Returns the index prefix that all records of one client share. `client` is the prefix returned
 /// by [`sequence`].
 pub fn prefix_of_client(client: &[u8]) -> Vec<u8> {
-    target(DataType::GSet, &[b"[\"", client].concat())
+    [&[DataType::GSet as u8, b'[', b'"'], client].concat()
 }
 
 /// Returns the index prefix of all records with the same idempotency key as `payload`. The key must
