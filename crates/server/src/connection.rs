@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -93,8 +93,7 @@ impl ConnectionSlot {
 
     /// Awaits a write. If that is slow, as in a broker outage, the connection stops counting as
     /// active, so that reads and health checks still get one.
-    pub(super) async fn await_write<T>(self: &Arc<Self>, write: impl Future<Output = T>) -> T {
-        let mut write = pin!(write);
+    pub(super) async fn await_write<T>(self: &Arc<Self>, mut write: Pin<&mut impl Future<Output = T>>) -> T {
         if let Ok(outcome) = tokio::time::timeout(SLOW_WRITE, &mut write).await {
             return outcome;
         }
