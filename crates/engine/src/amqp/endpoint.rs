@@ -14,6 +14,10 @@ use super::AmqpConfig;
 use super::error;
 use crate::broker::BrokerError;
 
+/// lapin fills two buffers of 32 AMQP frames for each connection, or 8 MiB with RabbitMQ's default.
+/// RabbitMQ 4.1 requires at least 8 KiB.
+const AMQP_FRAME_BYTES: u32 = 16 << 10;
+
 /// The validated addresses of a broker, with its TLS settings.
 pub(super) struct Endpoint {
     pub(super) nodes: Vec<NodeAddress>,
@@ -55,6 +59,7 @@ impl NodeAddress {
             "/".clone_into(&mut uri.vhost);
         }
         uri.query.heartbeat.get_or_insert(heartbeat_s);
+        uri.query.frame_max.get_or_insert(AMQP_FRAME_BYTES);
         Ok(Self { address: format!("{}:{}", uri.authority.host, uri.authority.port), uri })
     }
 
