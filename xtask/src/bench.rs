@@ -51,7 +51,7 @@ pub struct BenchArgs {
     /// selects among the rest: "watches" for clients that watch a value, "views" for views, and
     /// "costs" for small changes to large data. By default, only the operation and dissemination
     /// benchmarks run, because the others are slow. "embedded" compares reads from the npm
-    /// package with Redis, and "embedded/memory" its memory per item.
+    /// package with Redis, "embedded/memory" its memory per item, and "embedded/start" its start.
     #[arg(verbatim_doc_comment)]
     filter: Option<String>,
     /// Take fewer measurements, to finish sooner.
@@ -134,7 +134,8 @@ fn run_embedded(workspace: &Workspace, toolchain: &Toolchain, args: &BenchArgs) 
     if args.filter.as_deref() == Some("embedded/memory") {
         return command::run(node.arg("bench/memory.js").args(args.arguments()));
     }
-    node.arg("bench/reads.js").args(args.arguments());
+    let is_start = args.filter.as_deref() == Some("embedded/start");
+    node.arg(if is_start { "bench/start.js" } else { "bench/reads.js" }).args(args.arguments());
     let rabbitmq = RabbitMq::start_fresh(workspace, "rabbitmq-benches")?;
     rabbitmq.export_to(&mut node);
     command::run(&mut node)
