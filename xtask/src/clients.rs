@@ -25,17 +25,26 @@ use crate::{command, conda, debian, embedded, program};
 /// Hypothesis is pinned because its version determines which test cases a seed generates.
 const HYPOTHESIS: &str = "hypothesis==6.177.3";
 const SCHEMATHESIS: [&str; 2] = ["schemathesis==4.32.5", HYPOTHESIS];
-const PYTHON_TOOLS: [&str; 12] = [
+const PYTHON_TOOLS: [&str; 21] = [
     "auditwheel==6.8.2",
     "botocore==1.45.8",
+    "django==5.2.20",
+    "django-stubs==6.1.4",
+    "flask==3.1.3",
+    "flask-limiter==4.1.1",
     "httpx==0.29.0",
     HYPOTHESIS,
+    "limits==5.8.0",
     "mypy==2.5.0",
+    "openfeature-sdk==0.11.0",
     "pip==26.3.1",
     "pytest==9.2.0",
     "pytest-timeout==2.4.0",
     "PyYAML==6.0.5",
+    "redis==8.2.1",
     "ruff==0.17.8",
+    "slowapi==0.1.10",
+    "starlette==1.11.2",
     "trustme==1.2.1",
     "types-PyYAML==6.0.12.20261223",
 ];

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 import httpx
@@ -22,6 +23,7 @@ from ._pages import read_pages
 from ._retries import Requester, Watched
 from ._session import Session
 from ._values import (
+    Fresh,
     Item,
     Member,
     Operation,
@@ -34,19 +36,20 @@ from ._values import (
     to_item,
     to_json,
     to_page,
+    to_seconds,
     to_trigger,
 )
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
-_DEFAULT_URL = "http://127.0.0.1:8080"
+DEFAULT_URL = "http://127.0.0.1:8080"
 
 
 class _Database(Handles[M]):
     def __init__(self, mode: M, cluster: Cluster) -> None:
         super().__init__(mode)
-        self._requester = Requester(cluster, Session(), LossDetector(cluster))
+        self._requester = Requester(cluster, Session(), LossDetector(cluster), cluster.fresh)
         self._owns_http = True
 
     @property
@@ -72,13 +75,15 @@ class _Database(Handles[M]):
         """Returns a handle for a trigger."""
         return Trigger(self, name)
 
-    def limiter(self, name: str, *, limit: int, window: float, algorithm: Algorithm = "fixed") -> Limiter[M]:
+    def limiter(
+        self, name: str, *, limit: int, window: float | timedelta, algorithm: Algorithm = "fixed"
+    ) -> Limiter[M]:
         """Returns a rate limiter that allows each id `limit` hits in `window` seconds.
 
         A fixed window starts with the first hit, and a sliding one always ends now. The hits are
         counted in the key `NAME/ID`.
         """
-        return Limiter(self, name, limit, window, algorithm)
+        return Limiter(self, name, limit, to_seconds(window), algorithm)
 
     @call
     def batch(self, operations: Iterable[Operation[Any]], **options: Unpack[RequestOptions]) -> Plan[None]:
@@ -87,55 +92,77 @@ class _Database(Handles[M]):
             yield from self._requester.write(Request("POST", "/v1/batch", body=to_json(parts)), options)
 
     @call
-    def read(self, handles: Iterable[Handle[Any, Any]]) -> Plan[Reading[list[Any]]]:
+    def read(self, handles: Iterable[Handle[Any, Any]], *, fresh: Fresh | None = None) -> Plan[Reading[list[Any]]]:
         """Reads 1 to 1,000 keys from one snapshot.
 
         Values are in the order of `handles`. The result's `exists` is true if all keys exist.
         """
         handles = list(handles)
         keys = [{"type": handle.type, "key": handle.key} for handle in handles]
-        response = yield from self._requester.send(Request("POST", "/v1/read", body=to_json(keys)))
+        response = yield from self._reader(fresh).send(Request("POST", "/v1/read", body=to_json(keys)))
         items = response.body["values"]
         values = [handle._value(item) for handle, item in zip(handles, items, strict=True)]
         return Reading(values, all("value" in item for item in items), response.headers.get("dayfly-context"))
 
     @stream
-    def items(self, prefix: str = "", *, type: str | None = None, page_size: int = 100) -> StreamPlan[Item]:
+    def items(
+        self, prefix: str = "", *, type: str | None = None, page_size: int = 100, fresh: Fresh | None = None
+    ) -> StreamPlan[Item]:
         """Yields all keys with this prefix and their values, fetching pages as needed."""
-        return self._pages(_listing(prefix, type, limit=page_size), "values", to_item)
+        return self._pages(fresh, _listing(prefix, type, limit=page_size), "values", to_item)
 
     @stream
-    def keys(self, prefix: str = "", *, page_size: int = 1000) -> StreamPlan[tuple[str, str]]:
+    def keys(
+        self, prefix: str = "", *, page_size: int = 1000, fresh: Fresh | None = None
+    ) -> StreamPlan[tuple[str, str]]:
         """Yields the name and type of each key with this prefix."""
         request = Request("GET", "/v1/keys", {"prefix": prefix, "limit": page_size})
-        return self._pages(request, "keys", lambda key: (key["key"], key["type"]))
+        return self._pages(fresh, request, "keys", lambda key: (key["key"], key["type"]))
 
     @stream
-    def key_details(self, prefix: str = "", *, page_size: int = 100) -> StreamPlan[KeyInfo]:
+    def key_details(self, prefix: str = "", *, page_size: int = 100, fresh: Fresh | None = None) -> StreamPlan[KeyInfo]:
         """Yields each key with this prefix, with its memory use, size and deadline."""
         request = Request("GET", "/v1/keys", {"prefix": prefix, "limit": page_size, "details": "true"})
-        return self._pages(request, "keys", to_key_info)
+        return self._pages(fresh, request, "keys", to_key_info)
 
     @call
     def page(
-        self, prefix: str = "", *, type: str | None = None, after: str | None = None, limit: int = 100
+        self,
+        prefix: str = "",
+        *,
+        type: str | None = None,
+        after: str | None = None,
+        limit: int = 100,
+        fresh: Fresh | None = None,
     ) -> Plan[Page]:
         """Returns one page of `items`."""
-        return to_page((yield from self._list(_listing(prefix, type, after=after, limit=limit))))
+        return to_page((yield from self._list(fresh, _listing(prefix, type, after=after, limit=limit))))
 
     @call
     def top(
-        self, count: int, prefix: str = "", *, type: str | None = None, order: Order | None = None
+        self,
+        count: int,
+        prefix: str = "",
+        *,
+        type: str | None = None,
+        order: Order | None = None,
+        fresh: Fresh | None = None,
     ) -> Plan[list[Item]]:
         """Returns the `count` keys with the largest numeric values, or the smallest with "asc"."""
-        return to_page((yield from self._requester.send(_listing(prefix, type, top=count, order=order))).body).items
+        return to_page((yield from self._reader(fresh).send(_listing(prefix, type, top=count, order=order))).body).items
 
     @call
     def rank(
-        self, key: str, prefix: str = "", *, type: str | None = None, order: Order | None = None
+        self,
+        key: str,
+        prefix: str = "",
+        *,
+        type: str | None = None,
+        order: Order | None = None,
+        fresh: Fresh | None = None,
     ) -> Plan[Standing | None]:
         """Returns the key's position in the order of `top`, or None if it is not a number."""
-        return to_standing((yield from self._requester.send(_listing(prefix, type, rank=key, order=order))).body)
+        return to_standing((yield from self._reader(fresh).send(_listing(prefix, type, rank=key, order=order))).body)
 
     @stream
     def watch_top(
@@ -152,9 +179,9 @@ class _Database(Handles[M]):
         return self._requester.watch(_listing(prefix, type, rank=key, order=order), to_standing)
 
     @call
-    def count(self, prefix: str = "", *, type: str | None = None) -> Plan[int]:
+    def count(self, prefix: str = "", *, type: str | None = None, fresh: Fresh | None = None) -> Plan[int]:
         """Returns the number of keys with this prefix."""
-        return int((yield from self._requester.send(_listing(prefix, type, count="true"))).body["count"])
+        return int((yield from self._reader(fresh).send(_listing(prefix, type, count="true"))).body["count"])
 
     @stream
     def watch_prefix(self, prefix: str, *, type: str | None = None, limit: int = 1000) -> Watched[Page]:
@@ -165,12 +192,14 @@ class _Database(Handles[M]):
     def views(self, *, page_size: int = 100) -> StreamPlan[ViewInfo]:
         """Yields all views, sorted by name."""
         request = Request("GET", "/v1/views", {"limit": page_size})
-        return self._pages(request, "views", lambda view: ViewInfo(view["view"], view["definition"], view["bytes"]))
+        return self._pages(
+            False, request, "views", lambda view: ViewInfo(view["view"], view["definition"], view["bytes"])
+        )
 
     @stream
     def triggers(self, *, page_size: int = 100) -> StreamPlan[TriggerInfo]:
         """Yields all triggers, sorted by name."""
-        return self._pages(Request("GET", "/v1/triggers", {"limit": page_size}), "triggers", to_trigger)
+        return self._pages(False, Request("GET", "/v1/triggers", {"limit": page_size}), "triggers", to_trigger)
 
     @stream
     def export(self, prefix: str = "", *, definitions: bool | None = None) -> StreamPlan[str]:
@@ -179,7 +208,7 @@ class _Database(Handles[M]):
         Views and triggers (`definitions`) are included by default only if there is no prefix.
         """
         request = Request("GET", "/v1/export", {"prefix": prefix, "definitions": to_flag(definitions)})
-        return self._pages(request, "lines", str)
+        return self._pages(False, request, "lines", str)
 
     @call
     def import_(self, lines: Iterable[str], *, dry_run: bool = False) -> Plan[ImportResult]:
@@ -197,7 +226,7 @@ class _Database(Handles[M]):
     @stream
     def members(self) -> StreamPlan[Member]:
         """Yields the cluster's members, sorted by name."""
-        return self.with_session()._pages(Request("GET", "/v1/members"), "members", lambda member: member)
+        return self.with_session()._pages(False, Request("GET", "/v1/members"), "members", lambda member: member)
 
     @stream
     def watch_members(self) -> Watched[list[Member]]:
@@ -210,18 +239,18 @@ class _Database(Handles[M]):
         """Returns the status of one replica, without waiting for the session's writes."""
         return (yield from self.with_session()._requester.send(Request("GET", "/v1/status"))).body
 
-    def _list(self, request: Request) -> Plan[dict[str, Any]]:
+    def _list(self, fresh: Fresh | None, request: Request) -> Plan[dict[str, Any]]:
         """Returns one page of a listing, separately fetching values that are too large for it."""
-        body = (yield from self._requester.send(request)).body
+        body = (yield from self._reader(fresh).send(request)).body
         for item in body.get("values", []):
             if item.get("too_large"):
                 path = f"/v1/data/{item['type']}/{segment(item['key'])}"
-                item["value"] = (yield from read_pages(self._requester, path)).body.get("value")
+                item["value"] = (yield from read_pages(self._reader(fresh), path)).body.get("value")
         return body
 
-    def _pages(self, request: Request, name: str, convert: Callable[[Any], T]) -> StreamPlan[T]:
+    def _pages(self, fresh: Fresh | None, request: Request, name: str, convert: Callable[[Any], T]) -> StreamPlan[T]:
         while True:
-            body = yield from self._list(request)
+            body = yield from self._list(fresh, request)
             for entry in body[name]:
                 yield Emit(convert(entry))
             if not body.get("next"):
@@ -241,12 +270,13 @@ class Client(_Database[Blocking]):
 
     def __init__(
         self,
-        urls: str | Sequence[str] = _DEFAULT_URL,
+        urls: str | Sequence[str] = DEFAULT_URL,
         *,
         http: httpx.Client | Callable[[], httpx.Client] | None = None,
         **settings: Unpack[Settings],
     ) -> None:
-        super().__init__(Blocking(http), Cluster.configured(urls, settings))
+        cluster = Cluster.configured(urls, settings)
+        super().__init__(Blocking(http, cluster.urls), cluster)
 
     def close(self) -> None:
         """Closes the connections of this process, unless `http` was the caller's client."""
@@ -268,12 +298,13 @@ class AsyncClient(_Database[Asyncio]):
 
     def __init__(
         self,
-        urls: str | Sequence[str] = _DEFAULT_URL,
+        urls: str | Sequence[str] = DEFAULT_URL,
         *,
         http: httpx.AsyncClient | Callable[[], httpx.AsyncClient] | None = None,
         **settings: Unpack[Settings],
     ) -> None:
-        super().__init__(Asyncio(http), Cluster.configured(urls, settings))
+        cluster = Cluster.configured(urls, settings)
+        super().__init__(Asyncio(http, cluster.urls), cluster)
 
     async def aclose(self) -> None:
         """Closes the connections of this event loop, unless `http` was the caller's client.
@@ -288,3 +319,16 @@ class AsyncClient(_Database[Asyncio]):
 
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
+
+
+def check_integration(client: object, prefix: object) -> None:
+    """Checks the arguments that the framework integrations have in common."""
+    if not isinstance(client, Client):
+        raise TypeError(f"expected a dayfly.Client, also in async code, not {type(client).__name__}")
+    check_prefix(prefix)
+
+
+def check_prefix(prefix: object) -> None:
+    """Rejects an empty prefix, with which an integration would treat all keys as its own."""
+    if not (isinstance(prefix, str) and prefix):
+        raise ValueError(f"prefix must be a non-empty str, not {prefix!r}")

@@ -15,6 +15,7 @@ from ._drivers import Acquire, Open, Plan, Receive, Resolve, Response
 from ._held_hits import HeldHits
 from ._keys import KeySource
 from ._names import PROBE_TYPE, UNSAFE_PATH, query_form
+from ._values import Fresh, check_fresh
 
 EVENTS = "text/event-stream"
 Token = str | Callable[[], str | Awaitable[str]] | None
@@ -33,6 +34,7 @@ class Settings(TypedDict, total=False):
     silence: float
     idempotency: bool
     loss_timeout: float | None
+    fresh: Fresh
 
 
 @dataclass
@@ -59,6 +61,12 @@ class Request:
     @property
     def is_stream(self) -> bool:
         return self.headers.get("accept") == EVENTS
+
+    @property
+    def is_data_read(self) -> bool:
+        """Whether this reads keys or a view once, without waiting for a value."""
+        is_data = self.path.startswith(("/v1/data", "/v1/read", "/v1/keys", "/v1/views/"))
+        return is_data and not (self.is_write or self.is_stream or "until" in self.query)
 
 
 @dataclass
@@ -100,6 +108,7 @@ class Cluster:
     silence: float = 30
     idempotency: bool = True
     loss_timeout: float | None = 20
+    fresh: Fresh = False
     # By default, this leaves time to serve a page within two seconds.
     urgent_deadline: float = field(default=1.8, init=False)
     # The index of the URL that new calls try first.
@@ -113,6 +122,7 @@ class Cluster:
             raise ValueError("at least one URL is required")
         for name in ("timeout", "deadline", "silence"):
             check_seconds(name, getattr(self, name))
+        check_fresh(self.fresh)
         if self.loss_timeout is not None:
             check_seconds("loss_timeout", self.loss_timeout)
 

@@ -8,7 +8,7 @@ from ._drivers import Plan
 from ._handles import Handle, segment
 from ._methods import Bound, M, call, stream
 from ._retries import Watched
-from ._values import Operation, TriggerInfo, as_batch, to_json, to_trigger
+from ._values import Fresh, Operation, TriggerInfo, as_batch, to_json, to_trigger
 
 _Object = Mapping[str, Any]
 
@@ -46,9 +46,9 @@ class View(_Defined[M]):
         return self._define(query)
 
     @call
-    def get(self) -> Plan[Any]:
+    def get(self, *, fresh: Fresh | None = None) -> Plan[Any]:
         """Returns the view's current value."""
-        return (yield from self._requester.send(Request("GET", self._path))).body["value"]
+        return (yield from self._reader(fresh).send(Request("GET", self._path))).body["value"]
 
     @call
     def until(self, bound: float | str | list[Any], *, timeout: float | None = None) -> Plan[Any]:

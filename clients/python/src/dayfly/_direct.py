@@ -12,9 +12,11 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from urllib.request import getproxies, proxy_bypass
+from typing import Any
 
 import httpx
+
+from ._outbound import is_direct
 
 IDLE_CONNECTIONS_MAX = 32
 # A server may close an older connection just as a request is sent, which leaves a write in doubt.
@@ -64,9 +66,8 @@ class Origin:
     def __init__(self, base: str, context: ssl.SSLContext) -> None:
         self.url = httpx.URL(base)
         self.prefix = self.url.raw_path.decode().rstrip("/")
-        proxies = getproxies().keys() & {self.url.scheme, "all"}
         # Only httpx handles proxies and cookies.
-        self.needs_httpx = bool(proxies) and not proxy_bypass(self.url.netloc.decode())
+        self.needs_httpx = not is_direct(self.url)
         self._context = context
         self._idle: deque[tuple[http.client.HTTPConnection, float]] = deque()
         self._is_closed = False
@@ -171,8 +172,8 @@ class DirectRequest:
 class DefaultClient(httpx.Client):
     """The httpx client that is used if the caller supplies none."""
 
-    def __init__(self, limits: httpx.Limits, verify: ssl.SSLContext) -> None:
-        super().__init__(limits=limits, verify=verify)
+    def __init__(self, verify: ssl.SSLContext, **options: Any) -> None:
+        super().__init__(verify=verify, **options)
         self._context = verify
         self._origins: dict[str, Origin] = {}
         self._default_headers = dict(self.headers)

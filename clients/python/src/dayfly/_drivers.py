@@ -9,7 +9,7 @@ import asyncio
 import inspect
 import os
 import time
-from collections.abc import AsyncGenerator, Callable, Generator
+from collections.abc import AsyncGenerator, Callable, Generator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Generic, Protocol, TypeAlias, TypeVar
@@ -124,8 +124,10 @@ def _close_all(watches: WeakSet[_Closable]) -> None:
 class Blocking:
     """The mode of a `Client` and its handles, as in `GCounter[Blocking]`."""
 
-    def __init__(self, http: httpx.Client | Callable[[], httpx.Client] | None) -> None:
-        self._pools = Pools[httpx.Client](http or default_factory(DefaultClient))
+    def __init__(self, http: httpx.Client | Callable[[], httpx.Client] | None, urls: Sequence[str]) -> None:
+        if http is None or http is httpx.Client:
+            http = default_factory(httpx.Client if http else DefaultClient, urls)
+        self._pools = Pools[httpx.Client](http)
         self.watches: WeakSet[_Closable] = WeakSet()
 
     @property
@@ -133,9 +135,17 @@ class Blocking:
         """The httpx client of this process."""
         return self._pools.get(None)[0]
 
+    @property
+    def is_closed(self) -> bool:
+        return self._pools.is_closed
+
     def close(self) -> None:
         _close_all(self.watches)
         self._pools.shut()
+        self.disconnect()
+
+    def disconnect(self) -> None:
+        """Closes the connections of this process. A later call opens new ones."""
         if http := self._pools.take(None):
             http.close()
 
@@ -180,8 +190,10 @@ class Blocking:
 class Asyncio:
     """The mode of an `AsyncClient` and its handles, as in `GCounter[Asyncio]`."""
 
-    def __init__(self, http: httpx.AsyncClient | Callable[[], httpx.AsyncClient] | None) -> None:
-        self._pools = Pools[httpx.AsyncClient](http or default_factory(httpx.AsyncClient))
+    def __init__(self, http: httpx.AsyncClient | Callable[[], httpx.AsyncClient] | None, urls: Sequence[str]) -> None:
+        if http is None or http is httpx.AsyncClient:
+            http = default_factory(httpx.AsyncClient, urls)
+        self._pools = Pools[httpx.AsyncClient](http)
         self.watches: WeakSet[_Closable] = WeakSet()
         self._tasks: set[asyncio.Task[None]] = set()
 

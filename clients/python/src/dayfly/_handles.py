@@ -13,12 +13,25 @@ from ._errors import OutcomeUnknown
 from ._methods import Bound, M, call, stream, write
 from ._pages import read_rest, read_whole
 from ._retries import Watched
-from ._values import Item, ItemTtl, Operation, Reading, RequestOptions, V, WriteOptions, as_part, to_json
+from ._values import (
+    Fresh,
+    Item,
+    ItemTtl,
+    Operation,
+    Reading,
+    RequestOptions,
+    V,
+    WriteOptions,
+    as_part,
+    to_epoch_ms,
+    to_json,
+    to_seconds,
+)
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-_NAME_BYTES_MAX = 1024
+NAME_BYTES_MAX = 1024
 Fields = dict[str, dict[str, Any]]
 
 
@@ -39,16 +52,17 @@ class Handle(Bound[M], Generic[M, V]):
         return f"<dayfly {self.type} {self.key!r}>"
 
     @call
-    def get(self) -> Plan[V]:
+    def get(self, *, fresh: Fresh | None = None) -> Plan[V]:
         """Returns the current value."""
-        return (yield from self._read_value(self._requester.send(Request("GET", self._path))))
+        return (yield from self._read_value(fresh, self._reader(fresh).send(Request("GET", self._path))))
 
     @call
-    def read(self) -> Plan[Reading[V]]:
+    def read(self, *, fresh: Fresh | None = None) -> Plan[Reading[V]]:
         """Returns the value, whether the key exists, its expiry, and the context for `observed`."""
         # Use /v1/read: unlike a 404, its response has a context even if the key does not exist.
         request = Request("POST", "/v1/read", body=to_json([{"type": self.type, "key": self.key}]))
-        response = yield from read_whole(self._requester, self._path, self._requester.send(request))
+        reader = self._reader(fresh)
+        response = yield from read_whole(reader, self._path, reader.send(request))
         [item] = response.body.get("values", [response.body])
         return Reading(
             self._value(item), "value" in item, response.headers.get("dayfly-context"), item.get("expires_at")
@@ -63,7 +77,7 @@ class Handle(Bound[M], Generic[M, V]):
         timeout = self._requester.cluster.deadline if timeout is None else timeout
         check_seconds("timeout", timeout)
         bound = _listed(bound) if isinstance(self, GSet) else bound
-        return (yield from self._read_value(self._requester.until(self._path, bound, timeout)))
+        return (yield from self._read_value(False, self._requester.until(self._path, bound, timeout)))
 
     @stream
     def watch(self) -> Watched[V]:
@@ -84,12 +98,14 @@ class Handle(Bound[M], Generic[M, V]):
         return self._expire(True, options)
 
     @call
-    def ttls(self) -> Plan[list[ItemTtl]]:
+    def ttls(self, *, fresh: Fresh | None = None) -> Plan[list[ItemTtl]]:
         """Returns the deadlines of elements and fields. `read` returns that of the whole key."""
         items: list[dict[str, Any]] = []
         cursor: str | None = ""
         while cursor is not None:
-            body = (yield from self._requester.send(Request("GET", self._path, {"ttls": "true", "after": cursor}))).body
+            body = (
+                yield from self._reader(fresh).send(Request("GET", self._path, {"ttls": "true", "after": cursor}))
+            ).body
             items += body.get("ttls", [])
             cursor = body.get("next")
         return [ItemTtl(item["path"], item["type"], item["expires_at"], item.get("element")) for item in items]
@@ -100,7 +116,11 @@ class Handle(Bound[M], Generic[M, V]):
         return self._operation("expire", target, options)
 
     def _operation(self, name: str, argument: object, options: Any) -> Operation[V]:
-        expiry = {option: options.pop(option) for option in ("expires_in", "expires_at") if option in options}
+        expiry: dict[str, object] = {}
+        if "expires_in" in options:
+            expiry["expires_in"] = to_seconds(options.pop("expires_in"))
+        if "expires_at" in options:
+            expiry["expires_at"] = to_epoch_ms(options.pop("expires_at"))
         if options.pop("ttl_if_none", False):
             expiry["ttl_if_none"] = True
         return Operation(self.type, self.key, {name: argument, **expiry}, options)
@@ -120,13 +140,13 @@ class Handle(Bound[M], Generic[M, V]):
         if "expire" in operation.body:
             return body.get("exists")
         try:
-            yield from read_rest(self._requester, self._path, body)
+            yield from read_rest(self._reader(False), self._path, body)
         except Exception as error:
             raise OutcomeUnknown(f"the write was applied, but reading the new value failed: {error}") from error
         return self._value(body)
 
-    def _read_value(self, attempt: Plan[Success], fields: str | None = None) -> Plan[V]:
-        return self._value((yield from read_whole(self._requester, self._path, attempt, fields)).body)
+    def _read_value(self, fresh: Fresh | None, attempt: Plan[Success], fields: str | None = None) -> Plan[V]:
+        return self._value((yield from read_whole(self._reader(fresh), self._path, attempt, fields)).body)
 
     def _value(self, body: Mapping[str, V]) -> V:
         value = body.get("value")
@@ -152,9 +172,9 @@ class BCounter(PnCounter[M]):
     """
 
     @call
-    def locked(self) -> Plan[int]:
+    def locked(self, *, fresh: Fresh | None = None) -> Plan[int]:
         """Returns the part of the value that is leased to dead or stalled replicas."""
-        return int((yield from self._requester.send(Request("GET", self._path))).body.get("locked", 0))
+        return int((yield from self._reader(fresh).send(Request("GET", self._path))).body.get("locked", 0))
 
     @write
     def unlock(self, **options: Unpack[RequestOptions]) -> Operation[int]:
@@ -166,30 +186,32 @@ class Collection(Handle[M, V]):
     """A set, map or pair. These reads work at any size. An item is an element or a field name."""
 
     @call
-    def size(self) -> Plan[int]:
+    def size(self, *, fresh: Fresh | None = None) -> Plan[int]:
         """Returns the number of elements, or of top-level field names."""
-        return int((yield from self._requester.send(self._query(size="true"))).body["size"])
+        return int((yield from self._reader(fresh).send(self._query(size="true"))).body["size"])
 
     @call
-    def has(self, item: Any) -> Plan[bool]:
+    def has(self, item: Any, *, fresh: Fresh | None = None) -> Plan[bool]:
         """Returns whether the item is present."""
-        return bool((yield from self._requester.send(self._query(contains=to_json([item])))).body["contains"][0])
+        return bool((yield from self._reader(fresh).send(self._query(contains=to_json([item])))).body["contains"][0])
 
     @call
-    def has_each(self, items: Iterable[Any]) -> Plan[list[bool]]:
+    def has_each(self, items: Iterable[Any], *, fresh: Fresh | None = None) -> Plan[list[bool]]:
         """Tests up to 1,000 items, which must fit in one URL."""
-        return list((yield from self._requester.send(self._query(contains=to_json(_listed(items))))).body["contains"])
+        return list(
+            (yield from self._reader(fresh).send(self._query(contains=to_json(_listed(items))))).body["contains"]
+        )
 
     @call
-    def page(self, *, limit: int = 100, after: str | None = None) -> Plan[ValuePage[V]]:
+    def page(self, *, limit: int = 100, after: str | None = None, fresh: Fresh | None = None) -> Plan[ValuePage[V]]:
         """Returns at most `limit` items (1 to 10,000). `after` is the previous page's `next`."""
-        return self._page((yield from self._requester.send(self._query(limit=limit, after=after))).body)
+        return self._page((yield from self._reader(fresh).send(self._query(limit=limit, after=after))).body)
 
     @stream
-    def pages(self, *, limit: int = 100, after: str | None = None) -> StreamPlan[V]:
+    def pages(self, *, limit: int = 100, after: str | None = None, fresh: Fresh | None = None) -> StreamPlan[V]:
         """Yields the value of each non-empty page. The pages are not a snapshot."""
         while True:
-            page = self._page((yield from self._requester.send(self._query(limit=limit, after=after))).body)
+            page = self._page((yield from self._reader(fresh).send(self._query(limit=limit, after=after))).body)
             if page.value:
                 yield Emit(page.value)
             if not (after := page.next):
@@ -274,16 +296,16 @@ class Map(Collection[M, Fields]):
         return self._operation("remove", _listed(fields), options)
 
     @call
-    def fields(self, names: Iterable[str]) -> Plan[Fields]:
+    def fields(self, names: Iterable[str], *, fresh: Fresh | None = None) -> Plan[Fields]:
         """Returns only the named fields."""
         fields = to_json(_listed(names))
-        attempt = self._requester.send(Request("GET", self._path, {"fields": fields}))
-        return (yield from self._read_value(attempt, fields))
+        attempt = self._reader(fresh).send(Request("GET", self._path, {"fields": fields}))
+        return (yield from self._read_value(fresh, attempt, fields))
 
     @call
-    def top(self, count: int, *, order: Order | None = None) -> Plan[list[Item]]:
+    def top(self, count: int, *, order: Order | None = None, fresh: Fresh | None = None) -> Plan[list[Item]]:
         """Returns the `count` fields with the largest numeric values, or the smallest with "asc"."""
-        return _top((yield from self._requester.send(self._query(top=count, order=order))).body)
+        return _top((yield from self._reader(fresh).send(self._query(top=count, order=order))).body)
 
     @stream
     def watch_top(self, count: int, *, order: Order | None = None) -> Watched[list[Item]]:
@@ -291,9 +313,9 @@ class Map(Collection[M, Fields]):
         return self._requester.watch(self._query(top=count, order=order), _top)
 
     @call
-    def rank(self, field: str, *, order: Order | None = None) -> Plan[Standing | None]:
+    def rank(self, field: str, *, order: Order | None = None, fresh: Fresh | None = None) -> Plan[Standing | None]:
         """Returns the field's position in the order of `top`, or None if it is not a number."""
-        return to_standing((yield from self._requester.send(self._query(rank=field, order=order))).body)
+        return to_standing((yield from self._reader(fresh).send(self._query(rank=field, order=order))).body)
 
     @stream
     def watch_rank(self, field: str, *, order: Order | None = None) -> Watched[Standing | None]:
@@ -317,8 +339,8 @@ def segment(name: str) -> str:
     """Encodes the name of a key, view or trigger as a URL path segment."""
     if not isinstance(name, str):
         raise TypeError(f"a name must be a str, not {name!r}")
-    if not 1 <= len(name.encode()) <= _NAME_BYTES_MAX:
-        raise ValueError(f"a name must be 1 to {_NAME_BYTES_MAX} bytes long")
+    if not 1 <= len(name.encode()) <= NAME_BYTES_MAX:
+        raise ValueError(f"a name must be 1 to {NAME_BYTES_MAX} bytes long")
     # URL parsers remove the segments "." and "..".
     return name.replace(".", "%2E") if name in (".", "..") else quote(name, safe="")
 

@@ -1,5 +1,6 @@
 """A rate limiter. The JavaScript client stores the same data, in `windows.js`."""
 
+import hashlib
 import math
 import time
 from abc import ABC, abstractmethod
@@ -9,12 +10,12 @@ from typing import Any, Literal
 from ._cluster import Request, check_seconds
 from ._drivers import Plan
 from ._errors import Refused, Unavailable
-from ._handles import segment
+from ._handles import NAME_BYTES_MAX, segment
 from ._held_hits import Held
 from ._lock import LOCK
 from ._methods import Bound, M, call
 from ._retries import Requester
-from ._values import to_json
+from ._values import Fresh, to_json
 
 Algorithm = Literal["fixed", "sliding"]
 # Numbers of hits by the time at which they stop counting, in milliseconds since the Unix epoch.
@@ -113,7 +114,7 @@ class _Window(ABC):
         return (yield from self._requester.write(request, {"confirm": "best-effort"})).body
 
 
-class _FixedWindow(_Window):
+class FixedWindow(_Window):
     """One counter, whose TTL starts with the first hit."""
 
     type = "pncounter"
@@ -181,10 +182,10 @@ class Limiter(Bound[M]):
         self._window_ms = max(1, round(window * 1000))
 
     @call
-    def hit(self, id: str, *, cost: int = 1) -> Plan[LimitDecision]:
+    def hit(self, id: str, *, cost: int = 1, fresh: Fresh | None = None) -> Plan[LimitDecision]:
         """Counts a hit if it fits in the limit. A rejected hit is not counted."""
         # Read first, so that a flood of rejected hits causes no writes.
-        before = yield from self._peek(id, cost)
+        before = yield from self._peek(id, cost, fresh)
         if not before.allowed:
             return before
         window = self._window(id)
@@ -198,26 +199,26 @@ class Limiter(Bound[M]):
         return self._decide(slots, cost)
 
     @call
-    def peek(self, id: str, *, cost: int = 1) -> Plan[LimitDecision]:
+    def peek(self, id: str, *, cost: int = 1, fresh: Fresh | None = None) -> Plan[LimitDecision]:
         """Returns whether a hit would be allowed, without counting it."""
-        return self._peek(id, cost)
+        return self._peek(id, cost, fresh)
 
     @call
     def reset(self, id: str) -> Plan[None]:
         """Forgets the hits of this id."""
         return self._window(id).delete()
 
-    def _peek(self, id: str, cost: int) -> Plan[LimitDecision]:
+    def _peek(self, id: str, cost: int, fresh: Fresh | None) -> Plan[LimitDecision]:
         _check_positive("cost", cost)
         if cost > self._limit:
             raise ValueError(f"a cost of {cost} can never fit in the limit of {self._limit}")
-        return self._decide((yield from self._window(id).read()), cost)
+        return self._decide((yield from self._window(id, fresh).read()), cost)
 
-    def _window(self, id: str) -> _FixedWindow | _SlidingWindow:
+    def _window(self, id: str, fresh: Fresh | None = False) -> FixedWindow | _SlidingWindow:
         if not isinstance(id, str):
             raise TypeError(f"the id to limit must be a str, not {id!r}")
-        kind = _FixedWindow if self._algorithm == "fixed" else _SlidingWindow
-        return kind(self._requester, f"{self._name}/{id}", self._window_ms)
+        kind = FixedWindow if self._algorithm == "fixed" else _SlidingWindow
+        return kind(self._reader(fresh), limit_key(f"{self._name}/", id), self._window_ms)
 
     def _decide(self, slots: _Slots, cost: int) -> LimitDecision:
         """Decides whether `cost` more hits fit beside those in `slots`."""
@@ -228,6 +229,13 @@ class Limiter(Bound[M]):
                 wait_ms = max(1, ends_at - now)
             excess -= count
         return LimitDecision(cost <= remaining, self._limit, remaining, max(slots, default=now), wait_ms / 1000)
+
+
+def limit_key(prefix: str, id: str) -> str:
+    """Returns the key that counts an id's hits. An id that does not fit in a key is hashed."""
+    if len((prefix + id).encode()) <= NAME_BYTES_MAX:
+        return prefix + id
+    return f"{prefix}sha256:{hashlib.sha256(id.encode()).hexdigest()}"
 
 
 def _current_slots(body: dict[str, Any]) -> _Slots:

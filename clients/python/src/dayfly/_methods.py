@@ -9,7 +9,7 @@ from typing import Any, Concatenate, Generic, Literal, ParamSpec, Protocol, Type
 
 from ._drivers import Asyncio, Blocking, Plan, StreamPlan, T
 from ._retries import Requester, Watched
-from ._values import Operation
+from ._values import Fresh, Operation
 from ._watches import AsyncWatch, BlockingWatch
 
 P = ParamSpec("P")
@@ -22,6 +22,10 @@ M = TypeVar("M", bound=Blocking | Asyncio | None)
 class Bound(Generic[M]):
     _mode: M
     _requester: Requester
+
+    def _reader(self, fresh: Fresh | None) -> Requester:
+        """Returns the requester for a read. None stands for the client's setting."""
+        return self._requester.with_fresh(fresh)
 
 
 class _Method:

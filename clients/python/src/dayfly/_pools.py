@@ -6,7 +6,7 @@ in the event loop that opened it.
 
 import asyncio
 import os
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
@@ -14,6 +14,7 @@ import httpx
 
 from ._direct import IDLE_CONNECTIONS_MAX
 from ._lock import LOCK
+from ._outbound import proxy_options, tls_context
 
 Http = TypeVar("Http", httpx.Client, httpx.AsyncClient)
 # A blocking client has no event loop.
@@ -31,10 +32,10 @@ def abandon(inherited: object) -> None:
     _INHERITED.append(inherited)
 
 
-def default_factory(kind: Callable[..., Http]) -> Callable[[], Http]:
+def default_factory(kind: Callable[..., Http], urls: Sequence[str]) -> Callable[[], Http]:
     """Returns a factory of httpx clients. They share the certificates, which load slowly."""
-    context = httpx.create_ssl_context()
-    return lambda: kind(limits=_LIMITS, verify=context)
+    context = tls_context()
+    return lambda: kind(limits=_LIMITS, verify=context, **proxy_options(urls))
 
 
 @dataclass
@@ -53,14 +54,14 @@ class Pools(Generic[Http]):
         # The process of the last request. Servers such as uWSGI can fork without running Python's
         # fork hooks, so the process id is compared on each use.
         self._pid: int | None = None
-        self._is_closed = False
+        self.is_closed = False
 
     def get(self, loop: Loop) -> tuple[Http, bool]:
         """Returns the client for this process and loop, and whether this call created it."""
         if not callable(self._source):
             return self._borrow(self._source), False
         with LOCK:
-            if self._is_closed:
+            if self.is_closed:
                 raise RuntimeError("the client is closed")
             self._leave_parent()
             if loop in self._clients:
@@ -93,7 +94,7 @@ class Pools(Generic[Http]):
 
     def shut(self) -> None:
         """Rejects further requests, unless the httpx client belongs to the caller."""
-        self._is_closed = True
+        self.is_closed = True
 
     def _leave_parent(self) -> None:
         if callable(self._source) and self._pid != os.getpid():

@@ -4,7 +4,7 @@ import itertools
 import random
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Generic, get_args
 
 from ._cluster import Cluster, Failure, Request, Success
@@ -13,11 +13,12 @@ from ._errors import DayflyError, NotReached, OutcomeUnknown, Refused, SessionAh
 from ._keys import SEQUENCED
 from ._loss import Finding, LossDetector
 from ._session import Session, decode
-from ._values import Confirmation, Reading, RequestOptions, to_json
+from ._values import Confirmation, Fresh, Reading, RequestOptions, check_fresh, to_json
 
 if TYPE_CHECKING:
     from ._feeds import Feed
 
+FRESH = "dayfly-fresh"
 _KEY = "idempotency-key"
 _RETRY = "dayfly-retry"
 # Long waits are split into polls of this length, so that a frozen replica is detected and no proxy
@@ -27,6 +28,7 @@ _POLL_SECONDS = 10
 _SESSION_WAIT_SECONDS = 1
 # With several URLs, the share of its deadline after which an urgent request tries the next one.
 _URGENT_ATTEMPT_SHARE = 0.7
+_NOT_FRESH = 'this server is too old for fresh reads: upgrade it, or use fresh="best-effort"'
 _LOST = "earlier writes of this session appear to be lost, and the session no longer waits for them"
 
 
@@ -37,7 +39,23 @@ class Requester:
     cluster: Cluster
     session: Session
     losses: LossDetector
+    fresh: Fresh = False
+    is_lenient: bool = False
     feeds: "set[Feed]" = field(default_factory=set, init=False, repr=False)
+
+    def with_fresh(self, fresh: Fresh | None) -> "Requester":
+        if fresh is None or fresh is self.fresh:
+            return self
+        check_fresh(fresh)
+        return replace(self, fresh=fresh)
+
+    def lenient(self) -> "Requester":
+        """Returns a requester with its own session, which waits only once for missing writes.
+
+        A web process serves many visitors. If a server restart loses one visitor's write, the
+        requests of the others must not fail.
+        """
+        return replace(self, session=Session(), is_lenient=True)
 
     def write(self, request: Request, options: RequestOptions) -> Plan[Success]:
         if unknown := options.keys() - RequestOptions.__annotations__.keys():
@@ -103,14 +121,19 @@ class Requester:
         check_end = end if poll_seconds is None else end + cluster.timeout
         failures: dict[str, Failure] = {}
         index, applied_at, finding = cluster.preferred, None, Finding.UNKNOWN
+        fresh, has_given_up = self.fresh if self.fresh and request.is_data_read else False, False
+        if fresh:
+            request.headers[FRESH] = "true" if fresh is True else fresh
         for count in itertools.count(1):
             # Another call may have removed lost writes from the session meanwhile.
-            after = self.session.export()
+            after = "" if has_given_up else self.session.export()
             wait, limit = self._limits(request, max(end - time.monotonic(), 0.001), poll_seconds is not None)
             if after and finding is not Finding.PRESENT and not request.hold:
                 wait = min(wait, _SESSION_WAIT_SECONDS)
             outcome = yield from self._attempt(index, request, after, wait, limit)
             if isinstance(outcome, Success):
+                if fresh is True and FRESH not in outcome.headers:
+                    raise Refused(_NOT_FRESH, None, "needs_upgrade")
                 cluster.preferred = index
                 self.losses.dismiss(after)
                 return outcome
@@ -129,6 +152,10 @@ class Requester:
             if request.in_doubt:
                 _mark_retry(request)
             if after and outcome.code == "not_yet":
+                if self.is_lenient:
+                    self.session._discard(self.session._origins(after))
+                    has_given_up, end = True, time.monotonic() + deadline
+                    continue
                 found = yield from self.losses.check(self.session, after, index, check_end)
                 if found is Finding.LOST:
                     raise _lost(request)

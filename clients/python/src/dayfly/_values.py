@@ -3,6 +3,7 @@
 import json
 from collections.abc import Iterable
 from dataclasses import dataclass
+from datetime import datetime, timedelta
 from typing import Any, Generic, Literal, TypedDict, TypeVar
 
 V = TypeVar("V")
@@ -81,6 +82,7 @@ class Member(_Agreement):
     incarnation: int
 
 
+Fresh = bool | Literal["best-effort"]
 Confirmation = Literal["local", "best-effort", "broker", "stored"]
 
 
@@ -99,12 +101,13 @@ class RequestOptions(TypedDict, total=False):
 class WriteOptions(RequestOptions, total=False):
     """Options for a write that can set an expiry.
 
-    `expires_in` is in seconds and `expires_at` in milliseconds since the Unix epoch. None means
-    that the value never expires. `ttl_if_none` applies the TTL only where there is none yet.
+    `expires_in` is a timedelta or seconds, and `expires_at` an aware datetime or milliseconds since
+    the Unix epoch. None means that the value never expires.
+    `ttl_if_none` applies the TTL only where there is none yet.
     """
 
-    expires_in: float | None
-    expires_at: int | None
+    expires_in: float | timedelta | None
+    expires_at: int | datetime | None
     ttl_if_none: bool
 
 
@@ -129,6 +132,23 @@ def as_part(operation: Operation[Any]) -> dict[str, Any]:
 
 def as_batch(operations: Iterable[Operation[Any]]) -> list[dict[str, Any]]:
     return [{**as_part(operation), "key": operation.key} for operation in operations]
+
+
+def check_fresh(fresh: object) -> None:
+    if not (isinstance(fresh, bool) or fresh == "best-effort"):
+        raise ValueError(f'fresh must be True, False or "best-effort", not {fresh!r}')
+
+
+def to_seconds(duration: float | timedelta) -> float:
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
+
+def to_epoch_ms(time: int | datetime | None) -> int | None:
+    if not isinstance(time, datetime):
+        return time
+    if time.utcoffset() is None:
+        raise ValueError("expires_at needs a datetime with a time zone, as from datetime.now(timezone.utc)")
+    return round(time.timestamp() * 1000)
 
 
 def to_json(value: object) -> str:

@@ -1,0 +1,45 @@
+"""Evaluates a stored feature flag. `tests/fixtures/flags.json` keeps both clients in agreement."""
+
+import hashlib
+import math
+from typing import Any
+
+_BUCKETS = 10_000
+
+
+def evaluate(name: str, stored: Any, targeting_key: str | None) -> tuple[Any, str]:
+    """Returns the value and OpenFeature's reason. Raises ValueError for an invalid definition."""
+    if not (isinstance(stored, dict) and "value" in stored):
+        return stored, "STATIC"
+    if unknown := stored.keys() - {"value", "overrides", "rollout"}:
+        raise ValueError(f"a definition has only value, overrides and rollout, not {min(unknown)!r}")
+    overrides, shares = stored.get("overrides", {}), _shares(stored.get("rollout", []))
+    if not isinstance(overrides, dict):
+        raise ValueError("overrides must be an object that maps targeting keys to values")
+    if targeting_key:
+        if targeting_key in overrides:
+            return overrides[targeting_key], "TARGETING_MATCH"
+        digest = hashlib.sha256(f"{name}\0{targeting_key}".encode()).digest()
+        bucket = int.from_bytes(digest[:4], "big") % _BUCKETS
+        for end, value in shares:
+            if bucket < end:
+                return value, "SPLIT"
+    return stored["value"], "DEFAULT" if overrides or shares else "STATIC"
+
+
+def _shares(rollout: object) -> list[tuple[int, Any]]:
+    """Returns the end of each entry's range of buckets, with its value."""
+    if not isinstance(rollout, list):
+        raise ValueError("rollout must be an array")
+    shares, end = [], 0
+    for entry in rollout:
+        if not (isinstance(entry, dict) and entry.keys() == {"percent", "value"}):
+            raise ValueError("each entry of rollout must have exactly the keys percent and value")
+        percent = entry["percent"]
+        if type(percent) not in (int, float) or not 0 <= percent <= 100:
+            raise ValueError(f"percent must be a number from 0 to 100, not {percent!r}")
+        end += math.floor(percent * 100 + 0.5)
+        shares.append((end, entry["value"]))
+    if end > _BUCKETS:
+        raise ValueError("the percentages of rollout add up to more than 100")
+    return shares

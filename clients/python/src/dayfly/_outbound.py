@@ -1,0 +1,52 @@
+"""The policy for proxies and certificates."""
+
+import os
+import ssl
+from collections.abc import Sequence
+from ipaddress import ip_address, ip_network
+from typing import Any
+from urllib.request import getproxies, proxy_bypass
+
+import httpx
+
+_LOOPBACK = ("127.0.0.0/8", "::1", "::ffff:127.0.0.0/104")
+
+
+def tls_context() -> ssl.SSLContext:
+    """Trusts the usual roots, and also those that the environment names."""
+    context = httpx.create_ssl_context(trust_env=False)
+    for variable, argument in (("SSL_CERT_FILE", "cafile"), ("SSL_CERT_DIR", "capath")):
+        if path := os.environ.get(variable):
+            try:
+                context.load_verify_locations(**{argument: path})
+            except OSError as error:
+                raise ValueError(f"cannot load PEM certificates from {variable}={path}: {error}") from error
+    return context
+
+
+def proxy_options(urls: Sequence[str]) -> dict[str, Any]:
+    """Returns the arguments that make an httpx client follow `is_direct` for these URLs."""
+    direct = [url for url in map(httpx.URL, urls) if is_direct(url)]
+    # httpx fails on a proxy that it does not support, even if no request would use it.
+    return {
+        "trust_env": len(direct) < len(urls),
+        "mounts": {f"{url.scheme}://{url.netloc.decode()}": None for url in direct},
+    }
+
+
+def is_direct(url: httpx.URL) -> bool:
+    """Returns whether to connect without a proxy, which is always the case on loopback."""
+    proxies = getproxies()
+    return (
+        not proxies.keys() & {url.scheme, "all"}
+        or f".{url.host}".removesuffix(".").endswith(".localhost")
+        or any(_is_within(url.host, network) for network in (*_LOOPBACK, *proxies.get("no", "").split(",")))
+        or bool(proxy_bypass(url.netloc.decode()))
+    )
+
+
+def _is_within(host: str, network: str) -> bool:
+    try:
+        return ip_address(host) in ip_network(network.strip(), strict=False)
+    except ValueError:
+        return False

@@ -1,0 +1,102 @@
+"""Server-side sessions for Flask: `app.session_interface = SessionInterface(Client(url))`."""
+
+import secrets
+from typing import Any
+
+from flask import Flask, Request, Response, sessions
+
+from ._client import Client
+from ._logins import Logins, Outage
+from ._values import Fresh
+
+__all__ = ["ServerSession", "SessionInterface"]
+
+
+class ServerSession(sessions.SecureCookieSession):
+    """The value of `flask.session`. `sid` is its id, or None until it is first saved."""
+
+    def __init__(self, data: dict[str, Any] | None = None, sid: str | None = None, user: object = None) -> None:
+        super().__init__(data)
+        self.sid, self.new = sid, sid is None
+        self._loaded_user, self._needs_new_id = user, False
+
+    def clear(self) -> None:
+        """Ends the session. Data that is added afterwards starts a new one."""
+        super().clear()
+        self.regenerate()
+
+    def regenerate(self) -> None:
+        """Moves the data to a new id at the end of the request, and invalidates the old id."""
+        self._needs_new_id = self.modified = True
+
+
+class SessionInterface(sessions.SessionInterface):
+    """Keeps sessions in Dayfly, and only a random id in the cookie.
+
+    A session gets a new id when its item `user_key` changes, which makes a logout final even if
+    other items remain. The default is the item that Flask-Login uses.
+    """
+
+    serializer = sessions.session_json_serializer
+
+    def __init__(
+        self,
+        client: Client,
+        *,
+        prefix: str = "flask-session/",
+        fresh: Fresh = "best-effort",
+        outage: Outage = "accept",
+        user_key: str = "_user_id",
+    ) -> None:
+        self._logins, self._user_key = Logins(client, prefix, fresh, outage), user_key
+
+    def open_session(self, app: Flask, request: Request) -> ServerSession:
+        sid = request.cookies.get(self.get_cookie_name(app))
+        if not sid or (text := self._logins.load(sid)) is None:
+            return ServerSession()
+        data = self.serializer.loads(text)
+        return ServerSession(data, sid, data.get(self._user_key))
+
+    def save_session(self, app: Flask, session: sessions.SessionMixin, response: Response) -> None:
+        # Flask also calls this for the error page after `open_session` has failed.
+        if not isinstance(session, ServerSession):
+            return
+        if session.accessed:
+            response.vary.add("Cookie")
+        if session.sid and (
+            not session or session._needs_new_id or session.get(self._user_key) != session._loaded_user
+        ):
+            self._logins.destroy(session.sid)
+            session.sid = None
+        if not session:
+            if session.modified:
+                response.delete_cookie(**self._cookie(app))
+                response.vary.add("Cookie")
+        # If another request has ended the session, the browser may have a newer cookie. Leave it.
+        elif (sid := self._store(app, session)) and self.should_set_cookie(app, session):
+            response.set_cookie(value=sid, expires=self.get_expiration_time(app, session), **self._cookie(app))
+            response.vary.add("Cookie")
+
+    def _store(self, app: Flask, session: ServerSession) -> str | None:
+        """Saves or renews the session, and returns its id unless it has ended."""
+        seconds = app.permanent_session_lifetime.total_seconds()
+        if session.sid is None:
+            sid = secrets.token_urlsafe(24)
+            self._logins.create(sid, self.serializer.dumps(dict(session)), seconds)
+            session.sid, session._loaded_user, session._needs_new_id = sid, session.get(self._user_key), False
+        elif session.modified or app.config["SESSION_REFRESH_EACH_REQUEST"]:
+            text = self.serializer.dumps(dict(session)) if session.modified else None
+            if not self._logins.update(session.sid, text, seconds):
+                return None
+        return session.sid
+
+    def _cookie(self, app: Flask) -> dict[str, Any]:
+        return {
+            "key": self.get_cookie_name(app),
+            "domain": self.get_cookie_domain(app),
+            "path": self.get_cookie_path(app),
+            "secure": self.get_cookie_secure(app),
+            "httponly": self.get_cookie_httponly(app),
+            "samesite": self.get_cookie_samesite(app),
+            "partitioned": self.get_cookie_partitioned(app),
+        }
