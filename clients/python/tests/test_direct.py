@@ -1,5 +1,6 @@
 """The default client sends what httpx would, and handles servers and proxies that misbehave."""
 
+import asyncio
 import gzip
 import http.client
 import socket
@@ -17,8 +18,9 @@ import trustme
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dayfly import Client, OutcomeUnknown, Refused, Unavailable
+from dayfly import AsyncClient, Client, OutcomeUnknown, Refused, Unavailable
 from dayfly._direct import _FastResponse
+from dayfly._outbound import is_direct, tls_context
 
 BODY = b'{"value": 7}'
 ERROR = b'{"error": {"code": "too_large", "message": "the body is too large"}}'
@@ -171,6 +173,41 @@ def test_proxy_variables_apply(serve: Serve, monkeypatch: pytest.MonkeyPatch) ->
     with Client("http://db.invalid") as db:
         assert db.gcounter("k").get() == 7
     assert proxy.requests[0][0] == "GET http://db.invalid/v1/data/gcounter/k HTTP/1.1"
+
+
+@pytest.mark.parametrize("variable", ["HTTP_PROXY", "ALL_PROXY"])
+def test_loopback_bypasses_the_proxy(serve: Serve, monkeypatch: pytest.MonkeyPatch, variable: str) -> None:
+    proxy, server = serve(), serve()
+    monkeypatch.setenv(variable, proxy.url)
+
+    async def read(urls: list[str]) -> None:
+        async with AsyncClient(urls) as db:
+            await db.gcounter("k").get()
+
+    for urls in ([server.url], [server.url, "http://db.invalid"]):
+        asyncio.run(read(urls))
+        for factory in (None, httpx.Client):
+            with Client(urls, http=factory) as db:
+                db.gcounter("k").get()
+    assert (len(proxy.requests), len(server.requests)) == (0, 6)
+
+
+def test_which_hosts_bypass_the_proxy(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HTTP_PROXY", serve().url)
+    monkeypatch.setenv("NO_PROXY", "own.invalid, 192.0.2.0/25")
+    direct = ["LOCALHOST", "a.localhost.", "127.9.9.9", "[::1]", "db.own.invalid", "192.0.2.1"]
+    others = ["notlocalhost", "localhost.invalid", "127.0.0.1.invalid", "192.0.2.200"]
+    assert [host for host in direct + others if is_direct(httpx.URL(f"http://{host}:81"))] == direct
+
+
+def test_a_certificate_file_adds_to_the_usual_roots(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.delenv("SSL_CERT_FILE", raising=False)
+    usual = len(tls_context().get_ca_certs())
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    with pytest.raises(ValueError, match="SSL_CERT_FILE"):
+        tls_context()
+    trustme.CA().cert_pem.write_to_path(tmp_path / "ca.pem")
+    assert len(tls_context().get_ca_certs()) == usual + 1
 
 
 def test_certificates_are_checked(serve: Serve, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -1,5 +1,7 @@
 import asyncio
+import hashlib
 import re
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -101,6 +103,16 @@ def test_an_invalid_setting_is_named(db: Client, name: str, value: object) -> No
 def test_an_invalid_cost_is_rejected(db: Client, cost: int) -> None:
     with pytest.raises(ValueError, match="cost"):
         db.limiter("a", limit=2, window=1).hit("a", cost=cost)
+
+
+@each_algorithm
+def test_only_ids_that_do_not_fit_are_hashed(db: Client, algorithm: Algorithm) -> None:
+    name = f"long-{algorithm[:2]}"
+    limiter = db.limiter(name, limit=1, window=timedelta(hours=1), algorithm=algorithm)
+    fitting, long = "é" * 508, "é" * 508 + "x"
+    assert [limiter.hit(id).allowed for id in (fitting, long) * 2] == [True, True, False, False]
+    digest = hashlib.sha256(long.encode()).hexdigest()
+    assert {key for key, _ in db.keys(name)} == {f"{name}/{fitting}", f"{name}/sha256:{digest}"}
 
 
 def test_the_example_of_the_guide(urls: list[str]) -> None:

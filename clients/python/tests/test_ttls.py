@@ -1,5 +1,6 @@
 import asyncio
 import time
+from datetime import datetime, timedelta, timezone
 
 import pytest
 from nodes import TEST_TIMEOUT
@@ -50,3 +51,13 @@ def test_ttls_of_a_set_that_takes_several_pages(db: Client) -> None:
         db.batch([op.orset("ttl/large").add([str(index).ljust(30_000, "x")], expires_at=SOON)])
     assert [int(ttl.element[:3]) for ttl in db.orset("ttl/large").ttls()] == list(range(100, 180))
     db.orset("ttl/large").delete()
+
+
+def test_timedelta_and_datetime(db: Client) -> None:
+    key, before = db.gcounter("timedelta"), time.time()
+    db.batch([op.gcounter(key.key).increment(expires_in=timedelta(days=2))])
+    assert before - 1 <= (key.read().expires_at or 0) / 1000 - 2 * 86_400 <= time.time() + 1
+    key.expire(expires_at=datetime(2100, 1, 1, tzinfo=timezone.utc))
+    assert key.read().expires_at == 4_102_444_800_000
+    with pytest.raises(ValueError, match="time zone"):
+        key.expire(expires_at=datetime(2100, 1, 1))

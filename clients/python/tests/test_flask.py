@@ -1,0 +1,79 @@
+"""The session interface, in a Flask application."""
+
+from datetime import timedelta
+
+import httpx
+import pytest
+from flask import Flask
+from flask.testing import FlaskClient
+from guides import run_guide
+
+from dayfly import Client
+from dayfly.flask import SessionInterface
+
+
+@pytest.fixture
+def browser(db: Client) -> FlaskClient:
+    app = Flask(__name__)
+    app.config["SESSION_COOKIE_SAMESITE"] = "Strict"
+    app.session_interface = SessionInterface(db)
+    browser = app.test_client()
+    with browser.session_transaction() as session:
+        session.update(_user_id="anna", tagged=(1, b"2"))
+    return browser
+
+
+def sid(browser: FlaskClient) -> str:
+    cookie = browser.get_cookie("session")
+    assert cookie and cookie.http_only and cookie.same_site == "Strict"
+    return cookie.value
+
+
+def test_the_application_of_the_guide(urls: list[str]) -> None:
+    names = run_guide("python-frameworks.md", urls[0])
+    with names["db"], names["limiter"].storage.client:
+        browser = names["app"].test_client()
+        assert [browser.get("/").json["visits"] for _ in range(3)] == [1, 2, 3]
+        assert browser.get("/").status_code == 429
+
+
+@pytest.mark.parametrize("clears", [True, False])
+def test_a_slow_request_cannot_undo_a_logout(browser: FlaskClient, clears: bool) -> None:
+    old = sid(browser)
+    with browser.session_transaction() as slow:
+        slow["cart"] = 1
+        with browser.session_transaction() as logout:
+            logout.clear() if clears else logout.pop("_user_id")
+            logout["message"] = "goodbye"
+    with browser.session_transaction() as session:
+        assert dict(session) == {"message": "goodbye", **({} if clears else {"tagged": (1, b"2")})}
+    browser.set_cookie("session", old)
+    with browser.session_transaction() as session:
+        assert not session
+
+
+def test_a_request_renews_the_session_without_overwriting_it(browser: FlaskClient, db: Client) -> None:
+    flag = db.dwflag(f"flask-session/{sid(browser)}")
+    before = flag.read().expires_at
+    with browser.session_transaction():
+        with browser.session_transaction() as writer:
+            writer["cart"] = 1
+        browser.application.permanent_session_lifetime = timedelta(days=365_000)
+    assert before and (flag.read().expires_at or 0) > 2 * before
+    with browser.session_transaction() as session:
+        assert session["cart"] == 1
+        session.clear()
+    assert browser.get_cookie("session") is None
+
+
+def test_a_failed_read_does_not_log_the_user_out(browser: FlaskClient) -> None:
+    def fail(request: httpx.Request) -> httpx.Response:
+        sent.add(request.headers["dayfly-fresh"])
+        return httpx.Response(502)
+
+    sent: set[str] = set()
+    before = sid(browser)
+    with httpx.Client(transport=httpx.MockTransport(fail)) as http:
+        browser.application.session_interface = SessionInterface(Client(http=http, deadline=0.05))
+        assert browser.get("/").status_code == 500
+    assert (sid(browser), sent) == (before, {"best-effort"})
