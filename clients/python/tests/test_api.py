@@ -188,7 +188,12 @@ def test_a_session_without_a_loss_timeout_can_be_reset(db: Client) -> None:
     with cluster(1) as [node], Client(node.url, deadline=3, loss_timeout=None) as new:
         new.session.join(db.session.export())
         counter = new.gcounter("wiped")
-        for attempt in (lambda: counter.get(), lambda: next(counter.watch()), lambda: counter.until(1, timeout=0.1)):
+        attempts: list[Callable[[], int]] = [
+            counter.get,
+            lambda: next(counter.watch()),
+            lambda: counter.until(1, timeout=0.1),
+        ]
+        for attempt in attempts:
             with pytest.raises(SessionAhead, match=r"session\.reset"):
                 attempt()
         assert new.status()["complete"]
