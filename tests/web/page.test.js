@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import axe from "axe-core";
 import { Dayfly } from "../../clients/js/src/index.js";
-import { makeToken, nodes, TOKEN_KEYS, up } from "../../clients/js/test/servers.js";
+import { eventually, makeToken, nodes, TOKEN_KEYS, up } from "../../clients/js/test/servers.js";
 import { browse, ROOT, shows } from "./browser.js";
 
 async function apply(page, type, key, operation, argument) {
@@ -123,9 +123,9 @@ test("the web console", async (t) => {
     await db.map("size/map").update({ a: { type: "gcounter", increment: 1 } });
     await db.lwwregister("size/null").set(null, { expiresIn: 3600 });
     await page.fill("#prefix", "size/");
-    await shows(page, "#keys code", '(large value)|{"a":{"gcounter":1}}|null');
-    const details = /^orset · 1,200 elements · [\d.]+ KiB\|map · 1 field · \d+ B\|lwwregister · \d+ B · expires /;
-    await shows(page, "#keys .muted", details);
+    await shows(page, "#keys code", '(1,200 elements)|{"a":{"gcounter":1}}|null');
+    await shows(page, "#keys .muted", /^orset\|[\d.]+ KiB\|map\|\d+ B\|lwwregister\|\d+ B$/);
+    await shows(page, "#keys time", /^5\dm \d+s$/);
   });
 
   await t.test("links to each key, for other tabs and the back button", async () => {
@@ -176,6 +176,77 @@ test("the web console", async (t) => {
     await db.lwwregister(markup).set(markup);
     await shows(page, "#value", JSON.stringify(markup));
     assert.equal(await page.locator("main :is(b, img)").count(), 0);
+  });
+
+  await t.test("shows a dense list, and a prefix tree that skips over large branches", async () => {
+    await page.setViewportSize({ width: 1440, height: 900 });
+    const keys = [...Array.from({ length: 1100 }, (_, at) => `t/big/${at}`), "t/é:<b>/a", "t/é:b"];
+    await db.batch(keys.map((key) => ({ type: "ewflag", key, enable: true })));
+    await page.fill("#prefix", "t/");
+    await shows(page, "#tree ul ul button > *", "big/|1,000+|é:|2");
+    const { y, height } = await page.locator("#keys").boundingBox();
+    assert(height < 900 && (await page.locator("#keys li").nth(24).boundingBox()).y < y + height);
+    await page.press("#tree [value='t/é:']", "Enter");
+    await shows(page, "#tree [aria-current=true]:focus bdi", "é:");
+    await page.click("#tree [value='t/é:<b>/']");
+    await shows(page, "#keys bdi", "t/é:<b>/a");
+  });
+
+  const visit = (type, key) => page.goto(`${server.url}/#${new URLSearchParams({ type, key })}`);
+  const cell = (name) => page.getByLabel(`Value of ${name}`, { exact: true });
+  async function enter(input, text) {
+    await input.fill(text);
+    await input.press("Enter");
+    await page.waitForSelector("#done:text('ed.'), #editor-error:not(:empty)");
+  }
+
+  await t.test("edits a set in place, keeps an element's TTL, and pages through a large set", async () => {
+    await db.orset("team").add(["anna"], { expiresIn: 3600 });
+    const [ttl] = await db.orset("team").ttls();
+    await visit("orset", "team");
+    await enter(cell('"anna"'), "ben");
+    await shows(page, "#editor-error", /Put quotes/);
+    await enter(cell('"anna"'), '"ben"');
+    await enter(page.locator("#add-value"), "1.0");
+    await shows(page, "#value", '["ben",1.0]');
+    await shows(page, "#items time", /^5\dm \d+s$/);
+    await eventually(async () => assert.deepEqual(await db.orset("team").ttls(), [{ ...ttl, element: "ben" }]));
+    await db.orset("team").delete();
+    await shows(page, "#value", "This key is empty or does not exist.");
+    await visit("orset", "size/large");
+    await page.click("#next-items");
+    const { next } = await db.orset("size/large").page();
+    await cell((await db.orset("size/large").page({ after: next })).value[0]).waitFor();
+    assert.equal(await page.locator("#items tr").count(), 100);
+  });
+
+  await t.test("edits a map in place while others change it", async () => {
+    const count = { type: "gcounter", increment: 1 };
+    await db.map("edit").update({ n: count, "<b>": { type: "map", update: { on: { type: "ewflag", enable: true } } } });
+    await visit("map", "edit");
+    await enter(cell("n"), "0");
+    await shows(page, "#editor-error", "A gcounter cannot decrease.");
+    await cell("n").press("Escape");
+    assert.equal(await cell("n").inputValue(), "1");
+    await cell("n").fill("5");
+    await db.map("edit").update({ a: count, n: count });
+    await shows(page, "#items bdi", "<b> › on|a|n");
+    await page.keyboard.press("Enter");
+    await eventually(async () => assert.equal(await cell("n").inputValue(), "6"));
+    await enter(cell("<b> › on"), "false");
+    await page.fill("#add-field", "__proto__");
+    await enter(page.locator("#add-value"), '"<img src=x>"');
+    page.once("dialog", (dialog) => dialog.accept());
+    await page.getByLabel("Remove a", { exact: true }).click();
+    const expected = {
+      "<b>": { map: { on: { ewflag: false } } },
+      ["__proto__"]: { lwwregister: "<img src=x>" },
+      n: { gcounter: 6 },
+    };
+    await eventually(async () => assert.deepEqual(await db.map("edit").get(), expected));
+    assert.equal(await page.locator("main :is(b, img)").count(), 0);
+    await page.fill("#prefix", "<");
+    await shows(page, "#keys bdi", /^<b>bold/);
   });
 
   await t.test("fits a phone and passes axe's rules, light and dark", async () => {

@@ -37,9 +37,15 @@ function update(parent, children) {
   const old = [...parent.children];
   const wanted = children.map((child) => {
     const same = child.dataset.identity && old.find((other) => other.dataset.identity === child.dataset.identity);
+    if (same) same.ariaCurrent = child.ariaCurrent;
     return same ? update(same, [...child.children]) : (old.find((other) => other.isEqualNode(child)) ?? child);
   });
-  for (const child of old) if (!wanted.includes(child)) child.remove();
+  return arrange(parent, wanted);
+}
+
+/** Makes `wanted` the children of `parent`, without moving those that are already in order. */
+export function arrange(/** @type {Element} */ parent, /** @type {Element[]} */ wanted) {
+  for (const child of Array.from(parent.children)) if (!wanted.includes(child)) child.remove();
   wanted.forEach((child, at) => parent.children[at] === child || parent.insertBefore(child, parent.children[at]));
   return parent;
 }

@@ -2,9 +2,12 @@
 
 import { parse, stringify } from "../client/index.js";
 import { db, report } from "./access.js";
+import { countdown } from "./countdown.js";
 import { $, setText } from "./dom.js";
-import { expiry, prettyJson } from "./format.js";
+import { prettyJson } from "./format.js";
+import { isCollection, toItems } from "./items.js";
 import { linkTo, onLink } from "./links.js";
+import { onEdit, resetTable, showTable } from "./table.js";
 
 const ELEMENTS = '["anna", "ben"]';
 const SIDE = '{"type": "gcounter", "increment": 1}';
@@ -29,19 +32,31 @@ const TYPES = {
   pair: { fst: SIDE, snd: SIDE },
 };
 const TYPING_MS = 200;
+const PAGE_ITEMS = 100;
 
 // Kept outside the form, because an input element strips line breaks from a key.
 let current = { type: "gcounter", key: "" };
 let watching, typing, written;
 let writing = false;
+/** The start cursor of each page of items up to the current one. */
+let cursors = [];
+let next;
 
 offer("type", TYPES);
+offer(
+  "add-type",
+  Object.fromEntries(Object.entries(TYPES).filter(([type]) => !["bcounter", "map", "pair"].includes(type))),
+);
+$("add-type").value = "lwwregister";
+onEdit(write);
 showOperations();
 onLink(({ type, key }) => {
   if (!key) return;
   if (Object.hasOwn(TYPES, type)) open(type, key);
   else setText("editor-error", `The link to ${stringify(key)} does not name a known type.`);
 });
+$("previous-items").onclick = () => turnTo(cursors.slice(0, -1));
+$("next-items").onclick = () => next && turnTo([...cursors, next]);
 $("new").onclick = () => open(current.type, "");
 $("key").oninput = () => select(current.type, $("key").value, TYPING_MS);
 $("type").onchange = () => select($("type").value, current.key);
@@ -49,11 +64,11 @@ $("operation").onchange = showArgument;
 $("editor").onsubmit = (event) => {
   event.preventDefault();
   const warning = "Release the locked amount? If the replica that leased it is still alive, it may be spent twice.";
-  if ($("operation").value !== "unlock" || confirm(warning)) write(operation, "Applied.");
+  if ($("operation").value !== "unlock" || confirm(warning)) write(() => [operation()], "Applied.");
 };
 $("delete").onclick = () => {
   if ($("key").reportValidity() && confirm(`Delete the ${current.type} ${stringify(current.key)} on all replicas?`)) {
-    write(() => ({ delete: true }), "Deleted.");
+    write(() => [{ delete: true }], "Deleted.");
   }
 };
 
@@ -75,11 +90,19 @@ export async function follow() {
   const { type, key } = current;
   if (!key) return setText("value", "Choose a key, or type the name of a new one.");
   if (document.hidden) return;
-  // A key sorts before all longer keys that start with it, so it is the first result if it exists.
-  const filter = { type, prefix: key, limit: 1 };
+  const options = { signal, deadlineMs: Infinity };
   try {
-    show(await db.page(filter, { signal, deadlineMs: Infinity }), "");
-    for await (const page of db.watch(filter, { signal, deadlineMs: Infinity })) show(page, "watching");
+    if (isCollection(type)) {
+      // The client's public methods cannot read a page together with its TTLs.
+      const [handle, query] = [db[type](key), { limit: PAGE_ITEMS, after: cursors.at(-1), ttls: true }];
+      showItems((await handle._ask(query, options)).json ?? {}, "");
+      for await (const body of handle._watch(query, (json) => json ?? {}, options)) showItems(body, "watching");
+    } else {
+      // A key sorts before all longer keys that start with it, so it is the first result if it exists.
+      const filter = { type, prefix: key, limit: 1 };
+      show(await db.page(filter, options), "");
+      for await (const page of db.watch(filter, options)) show(page, "watching");
+    }
   } catch (error) {
     if (!signal.aborted) report("live", error);
   }
@@ -88,6 +111,8 @@ export async function follow() {
 function select(type, key, delayMs = 0) {
   const sameType = type === current.type;
   current = { type, key };
+  cursors = [];
+  resetTable(type);
   if (!sameType) showOperations();
   for (const id of ["value", "live", "done", "editor-error"]) setText(id, "");
   watching?.abort();
@@ -102,22 +127,48 @@ function show({ values: [first] }, state) {
   const entry = first?.key === current.key ? first : undefined;
   const absent = entry ? "This value is larger than 4 MiB. Read it with dayfly get." : "This key does not exist.";
   setText("value", entry && !entry.too_large ? prettyJson(entry.value) : absent);
-  setText("live", [expiry(entry?.expires_at), state].filter(Boolean).join(" · "));
+  showState(entry?.expires_at, state);
 }
 
-async function write(makeOperation, success) {
-  if (writing) return;
+function showItems(/** @type {Record<string, any>} */ body, /** @type {string} */ state) {
+  const items = toItems(current.type, body);
+  next = body.next;
+  showTable(items);
+  $("previous-items").disabled = cursors.length === 0;
+  $("next-items").disabled = !next;
+  $("item-pages").hidden = cursors.length === 0 && !next;
+  const empty = $("item-pages").hidden ? "This key is empty or does not exist." : "This page is empty.";
+  setText("value", items.length > 0 ? prettyJson(body.value) : empty);
+  showState(body.expires_at, state);
+}
+
+function showState(/** @type {number | undefined} */ deadline, /** @type {string} */ state) {
+  $("live").replaceChildren(...(deadline ? ["expires in ", countdown(deadline), state && " · "] : []), state);
+}
+
+function turnTo(/** @type {string[]} */ position) {
+  cursors = position;
+  next = undefined;
+  $("items").closest("div").scrollTop = 0;
+  follow();
+}
+
+/** @type {import("./table.js").Write} */
+async function write(makeOperations, success) {
+  if (writing) return false;
   writing = true;
   setText("editor-error", "");
   setText("done", "Sending…");
   try {
-    await db.batch([{ ...current, ...makeOperation() }]);
+    await db.batch(makeOperations().map((part) => ({ ...current, ...part })));
     setText("done", success);
     written();
     follow();
+    return true;
   } catch (error) {
     setText("done", "");
     report("editor-error", error);
+    return false;
   } finally {
     writing = false;
   }

@@ -12,11 +12,6 @@ export function bytes(count) {
   return `${number(count / 1024 ** power)} ${["B", "KiB", "MiB", "GiB"][power]}`;
 }
 
-/** @param {number | undefined} deadline in milliseconds since 1970 */
-export function expiry(deadline) {
-  return deadline ? `expires ${new Date(Number(deadline)).toLocaleString()}` : "";
-}
-
 /**
  * Pretty-prints JSON, and truncates text that is too long for a page.
  * @param {unknown} value

@@ -1,11 +1,13 @@
-// The list of keys, with each key's value and size.
+// The list of keys, with each key's value, size and TTL.
 
 import { stringify } from "../client/index.js";
 import { db, report } from "./access.js";
+import { countdown } from "./countdown.js";
 import { $, element, listItem, setChildren, setText } from "./dom.js";
 import { isOpen } from "./editor.js";
-import { bytes, expiry, number } from "./format.js";
+import { bytes, number } from "./format.js";
 import { linkTo, onLink } from "./links.js";
+import { onBranch, refreshTree } from "./tree.js";
 
 const PAGE_KEYS = 50;
 /** The start cursor of each page up to the current one. */
@@ -16,6 +18,10 @@ let loading;
 $("prefix").oninput = () => turnTo([]);
 $("previous").onclick = () => turnTo(cursors.slice(0, -1));
 $("next").onclick = () => next && turnTo([...cursors, next]);
+onBranch((prefix) => {
+  $("prefix").value = prefix;
+  turnTo([]);
+});
 onLink(({ key }) => key && refreshKeys());
 
 export async function refreshKeys() {
@@ -31,6 +37,7 @@ export async function refreshKeys() {
     $("previous").disabled = cursors.length === 0;
     $("next").disabled = !next;
     $("pages").hidden = cursors.length === 0 && !next;
+    await refreshTree(filter.prefix, signal);
   } catch (error) {
     if (!signal.aborted) report("keys-error", error);
   }
@@ -46,11 +53,13 @@ function turnTo(position) {
 function item({ key, type, value, size, bytes: memory, expires_at }) {
   const href = linkTo({ type, key });
   const unit = `${type.endsWith("set") ? "element" : "field"}${size === 1 ? "" : "s"}`;
-  const details = [type, size !== undefined && `${number(size)} ${unit}`, bytes(memory), expiry(expires_at)];
+  const count = size === undefined ? "large value" : `${number(size)} ${unit}`;
   return listItem(
     href,
-    element("a", { href, ariaCurrent: isOpen(type, key) }, element("bdi", {}, key)),
-    element("span", { className: "muted" }, details.filter(Boolean).join(" · ")),
-    element("code", {}, value === undefined ? "(large value)" : stringify(value)),
+    element("a", { href, title: key, ariaCurrent: isOpen(type, key) }, element("bdi", {}, key)),
+    element("span", { className: "muted" }, type),
+    element("code", { title: size === undefined ? "" : count }, value === undefined ? `(${count})` : stringify(value)),
+    element("span", { className: "muted" }, bytes(memory)),
+    element("span", {}, countdown(expires_at)),
   );
 }

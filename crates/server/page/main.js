@@ -8,12 +8,19 @@ import { follow, onWrite } from "./editor.js";
 import { refreshKeys } from "./keys.js";
 import { showMembers } from "./members.js";
 import { parseMetrics, showTraffic } from "./traffic.js";
+import { invalidateTree } from "./tree.js";
 
 const POLL_MS = 2000;
 let polling;
 
-onLogin(restart);
-onWrite(refreshKeys);
+onLogin(() => {
+  invalidateTree();
+  restart();
+});
+onWrite(() => {
+  invalidateTree();
+  refreshKeys();
+});
 document.addEventListener("visibilitychange", restart);
 restart();
 

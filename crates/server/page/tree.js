@@ -1,0 +1,93 @@
+// The tree of key prefixes. Only the branches that lead to the selected prefix are open.
+
+import { db } from "./access.js";
+import { $, element, listItem, setChildren } from "./dom.js";
+import { number } from "./format.js";
+
+/** @typedef {{counts: Map<string, number>, skipped: Set<string>, isPartial: boolean, at: number}} Level */
+
+const SEGMENT = /^[^/:]*[/:]/;
+const KEY_BYTES_MAX = 1024;
+// Limits for one level, which keep the cost independent of the size of the database.
+const PAGES_MAX = 10;
+const BRANCHES_MAX = 200;
+const RESCAN_MS = 10_000;
+/** @type {Map<string, Level>} */
+let levels = new Map();
+
+export const invalidateTree = () => levels.clear();
+
+export function onBranch(/** @type {(prefix: string) => void} */ select) {
+  $("tree").onclick = ({ target }) => target.closest("button") && select(target.closest("button").value);
+}
+
+export async function refreshTree(/** @type {string} */ selected, /** @type {AbortSignal} */ signal) {
+  const open = new Map();
+  for (let prefix = ""; prefix !== undefined; prefix = branchOf(selected, prefix)) {
+    const known = levels.get(prefix);
+    open.set(prefix, known && performance.now() - known.at < RESCAN_MS ? known : await scan(prefix, signal));
+  }
+  if (signal.aborted) return;
+  levels = open;
+  setChildren("tree", [branch("", "All keys", "", selected)]);
+}
+
+/** Returns the child of `parent` that contains the key, if any does. */
+function branchOf(/** @type {string} */ key, /** @type {string} */ parent) {
+  const segment = SEGMENT.exec(key.slice(parent.length));
+  return segment ? parent + segment[0] : undefined;
+}
+
+/** @returns {Promise<Level>} */
+async function scan(/** @type {string} */ prefix, /** @type {AbortSignal} */ signal) {
+  const level = { counts: new Map(), skipped: new Set(), isPartial: true, at: performance.now() };
+  for (let page = 0, after; page < PAGES_MAX; page++) {
+    const { keys, next } = await db.keyPage({ prefix, after, limit: 1000 }, { signal }).catch((error) => {
+      // A token may cover only a longer prefix.
+      if (error.code === "forbidden") return { keys: [] };
+      throw error;
+    });
+    const branches = keys.map(({ key }) => branchOf(key, prefix));
+    for (const name of branches.filter(Boolean)) {
+      if (!level.counts.has(name) && level.counts.size === BRANCHES_MAX) return level;
+      level.counts.set(name, (level.counts.get(name) ?? 0) + 1);
+    }
+    if (!next) return { ...level, isPartial: false };
+    const last = branches.at(-1);
+    if (last) level.skipped.add(last);
+    after = (last && cursorAfter(last, next)) ?? next;
+  }
+  return level;
+}
+
+/**
+ * Returns a cursor that skips the rest of a branch. The console ships with its server, so it can
+ * rely on the format of `KeyCursor`: a version byte, a type byte and the name, in hexadecimal.
+ */
+function cursorAfter(/** @type {string} */ prefix, /** @type {string} */ cursor) {
+  const name = new TextEncoder().encode(`${prefix}\u{10ffff}`);
+  if (name.length > KEY_BYTES_MAX) return undefined;
+  return cursor.slice(0, 4) + Array.from(name, (byte) => byte.toString(16).padStart(2, "0")).join("");
+}
+
+/** @type {(prefix: string, label: string, count: string, selected: string) => HTMLElement} */
+function branch(prefix, label, count, selected) {
+  const properties = { value: prefix, title: prefix, ariaCurrent: prefix === selected };
+  const button = element(
+    "button",
+    properties,
+    element("bdi", {}, label),
+    element("span", { className: "muted" }, count),
+  );
+  button.dataset.identity = "branch";
+  if (!levels.has(prefix)) return listItem(`>${prefix}`, button);
+  const { counts, skipped, isPartial } = levels.get(prefix);
+  const children = [...new Set([...counts.keys(), branchOf(selected, prefix)])].filter(Boolean).map((name) => {
+    const keys = counts.has(name) ? number(counts.get(name)) + (skipped.has(name) ? "+" : "") : "";
+    return branch(name, name.slice(prefix.length), keys, selected);
+  });
+  if (isPartial) children.push(element("li", { className: "muted" }, "Type a prefix to find more."));
+  const list = element("ul", {}, ...children);
+  list.dataset.identity = "children";
+  return listItem(`>${prefix}`, button, list);
+}
