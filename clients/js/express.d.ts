@@ -1,4 +1,4 @@
-import type { Dayfly } from "./index.js";
+import type { Dayfly, Freshness } from "./index.js";
 
 /**
  * Returns a store for express-session, in which no request can undo a logout. The first argument is
@@ -24,6 +24,8 @@ export interface SessionStoreOptions {
    * effect at one replica, and at the others after the outage. With "fail", it fails.
    */
   outage?: "accept" | "fail";
+  /** Whether loading a session waits for changes made at other servers. Default: "best-effort". */
+  fresh?: Freshness;
 }
 
 /** Returns a store for express-rate-limit. A client's window starts with its first request. */

@@ -62,17 +62,17 @@ export class Dayfly {
   /** Reads up to 1,000 keys in one request. The value of a missing key is undefined. */
   read<const K extends readonly Key[]>(
     keys: K,
-    options?: CallOptions,
+    options?: ReadOptions,
   ): Promise<{ values: { [I in keyof K]: ValueOf<K[I]> | undefined }; observed: string | undefined }>;
-  page<T extends Type = Type>(filter?: Filter<T>, options?: CallOptions): Promise<Page<T>>;
+  page<T extends Type = Type>(filter?: Filter<T>, options?: ReadOptions): Promise<Page<T>>;
   /** Yields every matching key with its value, fetching pages as needed. */
-  list<T extends Type = Type>(filter?: Filter<T>, options?: CallOptions): AsyncGenerator<Entry<T>, void>;
-  keyPage(filter?: KeyFilter, options?: CallOptions): Promise<{ keys: ListedKey[]; next?: string }>;
-  keys(filter?: KeyFilter, options?: CallOptions): AsyncGenerator<ListedKey, void>;
+  list<T extends Type = Type>(filter?: Filter<T>, options?: ReadOptions): AsyncGenerator<Entry<T>, void>;
+  keyPage(filter?: KeyFilter, options?: ReadOptions): Promise<{ keys: ListedKey[]; next?: string }>;
+  keys(filter?: KeyFilter, options?: ReadOptions): AsyncGenerator<ListedKey, void>;
   /** Returns the position of `key` among the matching keys, or null if it has no numeric value. */
-  rank(key: string, filter?: RankFilter, options?: CallOptions): Promise<Standing | null>;
+  rank(key: string, filter?: RankFilter, options?: ReadOptions): Promise<Standing | null>;
   watchRank(key: string, filter?: RankFilter, options?: WatchOptions): AsyncGenerator<Standing | null, void>;
-  count(filter?: Pick<Filter, "prefix" | "type">, options?: CallOptions): Promise<number>;
+  count(filter?: Pick<Filter, "prefix" | "type">, options?: ReadOptions): Promise<number>;
   /** Yields one page of a listing, immediately and again whenever it changes. */
   watch<T extends Type = Type>(filter?: Filter<T>, options?: WatchOptions): AsyncGenerator<Page<T>, void>;
   /**
@@ -92,7 +92,7 @@ export class Dayfly {
   status(options?: CallOptions): Promise<Status>;
 }
 
-export interface Options extends Omit<CallOptions, "signal"> {
+export interface Options extends Omit<ReadOptions, "signal"> {
   /**
    * An access token, or a callback that returns one. The callback runs before every attempt, so it
    * should cache the token.
@@ -139,6 +139,16 @@ export interface CallOptions {
   /** Called with each retryable error. */
   onRetry?: (error: DayflyError) => void;
 }
+
+export interface ReadOptions extends CallOptions {
+  /** Applies to reads of keys, listings and views. Default: the client's option, or else false. */
+  fresh?: Freshness;
+}
+/**
+ * With true, a read returns every write that was acknowledged anywhere before it began, or fails.
+ * With "best-effort", it returns the replica's local copy instead of failing.
+ */
+export type Freshness = boolean | "best-effort";
 
 export interface WatchOptions extends CallOptions {
   /**
@@ -197,8 +207,8 @@ export type Reading<V> = { value: V; exists: boolean; expiresAt?: number; observ
 
 export interface Handle<V, Goal = V> extends Key {
   /** Returns the value. A missing key reads as its type's empty value: 0, [], {}, false or null. */
-  get(options?: CallOptions): Promise<V>;
-  read(options?: CallOptions): Promise<Reading<V>>;
+  get(options?: ReadOptions): Promise<V>;
+  read(options?: ReadOptions): Promise<Reading<V>>;
   /** Waits until a counter reaches the goal, a set contains it, or a register or flag equals it. */
   until(goal: Goal, options?: CallOptions): Promise<V>;
   /**
@@ -210,7 +220,7 @@ export interface Handle<V, Goal = V> extends Key {
   /** Sets or removes the TTL of the whole key. It writes no value and never recreates the key. */
   expire: Expire<[]>;
   /** Returns the deadlines of elements and fields. `read` returns that of the whole key. */
-  ttls(options?: CallOptions): Promise<ItemTtl[]>;
+  ttls(options?: ReadOptions): Promise<ItemTtl[]>;
 }
 
 export interface GrowingCounter<N = Count> extends Handle<N, Numeric> {
@@ -221,20 +231,20 @@ export interface Counter<N = Count> extends GrowingCounter<N> {
 }
 export interface BoundedCounter<N = Count> extends Counter<N> {
   /** `locked`, if present, is the part of the value leased to dead or stalled replicas. */
-  read(options?: CallOptions): Promise<Reading<N> & { locked?: N }>;
+  read(options?: ReadOptions): Promise<Reading<N> & { locked?: N }>;
   /** Releases the locked amount. If the lease holder is still alive, it may be spent twice. */
   unlock: Write<[], N>;
 }
 /** Reads that work on a value of any size. An `Item` is a set element or a field name. */
 export interface Collection<Item, V> {
   /** Returns the number of elements, or of top-level field names. */
-  size(options?: CallOptions): Promise<number>;
-  has(item: Item, options?: CallOptions): Promise<boolean>;
+  size(options?: ReadOptions): Promise<number>;
+  has(item: Item, options?: ReadOptions): Promise<boolean>;
   /** Tests up to 1,000 items, which must fit in one URL. */
-  hasEach(items: readonly Item[], options?: CallOptions): Promise<boolean[]>;
-  page(options?: Paging & CallOptions): Promise<ValuePage<V>>;
+  hasEach(items: readonly Item[], options?: ReadOptions): Promise<boolean[]>;
+  page(options?: Paging & ReadOptions): Promise<ValuePage<V>>;
   /** Yields the value of each non-empty page. The pages are not a snapshot. */
-  pages(options?: Paging & CallOptions): AsyncGenerator<V, void>;
+  pages(options?: Paging & ReadOptions): AsyncGenerator<V, void>;
   /** Sets or removes the TTLs of these items. Absent items are ignored. */
   expireItems: Expire<[items: readonly Item[]]>;
   watchSize(options?: WatchOptions): AsyncGenerator<number, void>;
@@ -265,11 +275,11 @@ export interface Flag extends Handle<boolean> {
 export interface FieldMap extends Handle<Fields, never>, Collection<string, Fields> {
   update: Write<[fields: Record<string, FieldChange>], Fields>;
   remove: Write<[names: readonly string[]], Fields>;
-  fields(names: readonly string[], options?: CallOptions): Promise<Fields>;
+  fields(names: readonly string[], options?: ReadOptions): Promise<Fields>;
   /** Returns the `count` fields with the largest numeric values, or the smallest with "asc". */
-  top(count: number, options?: Ordered & CallOptions): Promise<TopField[]>;
+  top(count: number, options?: Ordered & ReadOptions): Promise<TopField[]>;
   /** Returns the field's position in the order of `top`, or null if it has no numeric value. */
-  rank(field: string, options?: Ordered & CallOptions): Promise<Standing | null>;
+  rank(field: string, options?: Ordered & ReadOptions): Promise<Standing | null>;
   watchTop(count: number, options?: Ordered & WatchOptions): AsyncGenerator<TopField[], void>;
   watchRank(field: string, options?: Ordered & WatchOptions): AsyncGenerator<Standing | null, void>;
 }
@@ -334,12 +344,12 @@ export interface Defined<D> {
 }
 /** A view handle. Reading an undefined view fails with `no_such_view`. */
 export interface View<V> extends Defined<Query> {
-  get(options?: CallOptions): Promise<V>;
+  get(options?: ReadOptions): Promise<V>;
   /**
    * `filling` is true while the view is backfilling. Without `acceptIncomplete`, the call waits
    * until the backfill is done.
    */
-  read(options?: CallOptions): Promise<{ value: V; filling: boolean }>;
+  read(options?: ReadOptions): Promise<{ value: V; filling: boolean }>;
   /** Waits until the value reaches the given number or contains the given rows. */
   until(goal: NonNullable<V>, options?: CallOptions): Promise<V>;
   watch(options?: WatchOptions): AsyncGenerator<V, void>;

@@ -2,6 +2,7 @@ import { importLines } from "./backup.js";
 import { bindMethods } from "./bind.js";
 import { Trigger, View } from "./definitions.js";
 import { checkOptions } from "./error.js";
+import { isDataPath } from "./fresh.js";
 import {
   BoundedCounter,
   Counter,
@@ -17,11 +18,15 @@ import {
   toWire,
 } from "./handles.js";
 import { Limiter } from "./limiter.js";
-import { CALL_OPTIONS, query, Transport, WRITE_OPTIONS } from "./transport.js";
+import { CALL_OPTIONS, query, READ_OPTIONS, Transport, WRITE_OPTIONS } from "./transport.js";
+import { WITH_DEADLINES } from "./urgent.js";
 import { watch, WATCH_OPTIONS } from "./watch.js";
 
 const CONNECTION_OPTIONS = ["token", "tokenHeader", "headers", "fetch", "timeoutMs", "deadlineMs", "onRetry"];
-const DATA_OPTIONS = ["idempotency", "session", "lossTimeoutMs", "acceptIncomplete", "exactNumbers"];
+const DATA_OPTIONS = ["idempotency", "session", "lossTimeoutMs", "acceptIncomplete", "exactNumbers", "fresh"];
+
+/** The key of an internal property. It is registered, because there may be several copies of this module. */
+export const URLS = Symbol.for("dayfly.urls");
 
 /** A client for one Dayfly cluster. Its methods are documented in index.d.ts. */
 export class Dayfly {
@@ -31,6 +36,7 @@ export class Dayfly {
     checkOptions(options, [...CONNECTION_OPTIONS, ...DATA_OPTIONS]);
     this.#transport = new Transport(urls, options);
     this.session = this.#transport.session;
+    Object.defineProperty(this, URLS, { value: String(urls) });
     bindMethods(this);
   }
 
@@ -64,11 +70,15 @@ export class Dayfly {
   }
 
   async read(keys, options = {}) {
-    checkOptions(options, CALL_OPTIONS);
+    checkOptions(options, READ_OPTIONS);
     if (!Array.isArray(keys)) throw new TypeError("read takes an array of handles or of {type, key}");
     const body = keys.map(({ type, key }) => ({ type, key }));
     const { json, headers } = await this.#transport.send({ method: "POST", path: "/v1/read", body }, options);
-    return { values: json.values.map(({ value }) => value), observed: headers.get("dayfly-context") ?? undefined };
+    const result = {
+      values: json.values.map(({ value }) => value),
+      observed: headers.get("dayfly-context") ?? undefined,
+    };
+    return options[WITH_DEADLINES] ? { ...result, deadlines: json.values.map((entry) => entry.expires_at) } : result;
   }
 
   page(filter, options) {
@@ -151,7 +161,7 @@ export class Dayfly {
   }
 
   async #get(path, filter = {}, options = {}) {
-    checkOptions(options, CALL_OPTIONS);
+    checkOptions(options, isDataPath(path) ? READ_OPTIONS : CALL_OPTIONS);
     // Status and membership are most useful when a replica lags, so these requests do not wait for
     // the session's writes.
     const admin = path === "/v1/status" || path === "/v1/members";

@@ -2,9 +2,10 @@
 
 import { bindMethods } from "./bind.js";
 import { checkOptions } from "./error.js";
+import { isDataPath } from "./fresh.js";
 import { isObject, toWire } from "./handles.js";
 import { stringify } from "./json.js";
-import { CALL_OPTIONS, query, segment, WRITE_OPTIONS } from "./transport.js";
+import { CALL_OPTIONS, query, READ_OPTIONS, segment, WRITE_OPTIONS } from "./transport.js";
 import { sendRead, watch, WATCH_OPTIONS } from "./watch.js";
 
 const DEFINE_OPTIONS = WRITE_OPTIONS.filter((name) => name !== "observed");
@@ -32,7 +33,7 @@ class Defined {
   }
 
   async _ask(until, options = {}) {
-    checkOptions(options, CALL_OPTIONS);
+    checkOptions(options, !until && isDataPath(this.#path) ? READ_OPTIONS : CALL_OPTIONS);
     return (await sendRead(this.#transport, { path: this.#path + query({ until }), until }, options)).json;
   }
 

@@ -1,3 +1,5 @@
+import { brand } from "./brand.js";
+
 /** A failed request. Invalid arguments throw a `TypeError` instead, before anything is sent. */
 export class DayflyError extends Error {
   name = "DayflyError";
@@ -13,6 +15,7 @@ export class DayflyError extends Error {
     this.status = details.status;
   }
 }
+brand(DayflyError, "DayflyError");
 
 /** Builds an error from a response, which may come from a proxy or platform rather than Dayfly. */
 export function errorOf(url, status, text) {
@@ -34,4 +37,12 @@ export function checkOptions(options, names) {
       throw new TypeError(`${name} must be a number above 0`);
     }
   }
+}
+
+/** Checks the arguments that all framework adapters take. */
+export function checkStore(/** @type {import("../index.js").Dayfly} */ db, /** @type {string} */ prefix) {
+  if (typeof db?.batch !== "function")
+    throw new TypeError("this needs a client, as from new Dayfly(url) or await connect()");
+  // With an empty prefix, clearing the store would delete other data.
+  if (typeof prefix !== "string" || prefix === "") throw new TypeError("prefix must be a non-empty string");
 }

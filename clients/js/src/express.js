@@ -1,9 +1,11 @@
 // Stores for express-session and express-rate-limit. They are documented in express.d.ts.
 
-import { checkOptions } from "./error.js";
+import { keyFor, TTL_MAX_MS, ttlSeconds } from "./bounds.js";
+import { checkOptions, checkStore } from "./error.js";
+import { checkFresh } from "./fresh.js";
 import { HoldingWindow, ignoreBusy } from "./held-hits.js";
-import { sleep } from "./time.js";
-import { bestEffort, urgent } from "./urgent.js";
+import { sleep, timing } from "./time.js";
+import { ACCEPT_INCOMPLETE, bestEffort, urgent, WITH_DEADLINES } from "./urgent.js";
 import { FixedWindow, total } from "./windows.js";
 
 /**
@@ -16,6 +18,8 @@ const DAY_MS = 86_400_000;
 /** How long a logout is recorded: the default retention, for which a replica may lag. */
 const LOGOUT_SECONDS = 7200;
 const POLL_MS = 25;
+/** express-session derives `originalMaxAge` from two clock readings, so it drifts slightly. */
+const MAX_AGE_DRIFT_MS = 1000;
 
 /**
  * @param {{Store: any}} expressSession
@@ -53,21 +57,23 @@ class StoredSessions {
   #prefix;
   #ttlMs;
   #waitMs;
+  #fresh;
   /** The options of reads, of logins and logouts, and of other writes. */
   #calls;
   /**
-   * The ids of session objects that were loaded or saved. Saving one is never a first save, even
-   * after the record of its logout has expired.
-   * @type {WeakMap<object, string>}
+   * The session objects that were loaded or saved. Saving one is never a first save, even after
+   * the record of its logout has expired.
+   * @type {WeakMap<object, {id: string, maxAge: number}>}
    */
   #stored = new WeakMap();
 
   constructor(/** @type {Dayfly} */ db, /** @type {import("../express.js").SessionStoreOptions} */ options) {
     const { waitMs = 250, ...others } = options;
     // `checkOptions` rejects a duration of 0.
-    checkOptions(others, ["prefix", "ttlMs", "waitMs", "deadlineMs", "outage"]);
+    checkOptions(others, ["prefix", "ttlMs", "waitMs", "deadlineMs", "outage", "fresh"]);
     if (!Number.isFinite(waitMs) || waitMs < 0) throw new TypeError("waitMs must be a finite number, at least 0");
-    const { prefix = "session/", ttlMs = DAY_MS, deadlineMs, outage = "accept" } = others;
+    const { prefix = "session/", ttlMs = DAY_MS, deadlineMs, outage = "accept", fresh = "best-effort" } = others;
+    checkFresh(fresh);
     if (outage !== "accept" && outage !== "fail") throw new TypeError('outage must be "accept" or "fail"');
     if (ttlMs === Infinity) throw new TypeError("ttlMs must be finite");
     checkStore(db, prefix);
@@ -75,33 +81,41 @@ class StoredSessions {
     this.#prefix = prefix;
     this.#ttlMs = ttlMs;
     this.#waitMs = waitMs;
+    this.#fresh = fresh;
     const [read, write] = [urgent({ deadlineMs }), bestEffort({ deadlineMs })];
     this.#calls = { read, write, login: outage === "accept" ? write : read };
   }
 
-  markStored(/** @type {string} */ id, /** @type {object} */ session) {
-    this.#stored.set(session, id);
+  markStored(/** @type {string} */ id, /** @type {SessionData} */ session) {
+    this.#stored.set(session, { id, maxAge: maxAgeOf(session) });
     return session;
   }
 
   async get(/** @type {string} */ id) {
     const key = this.#prefix + id;
-    for (const end = performance.now() + this.#waitMs; ; await sleep(POLL_MS)) {
-      const isLast = performance.now() >= end;
+    const options = { ...this.#calls.read, fresh: this.#fresh, [WITH_DEADLINES]: true };
+    for (const end = timing.now() + this.#waitMs; ; await sleep(POLL_MS)) {
+      const isLast = timing.now() >= end;
       const handles = [this.#db.dwflag(key), this.#db.lwwregister(key)];
-      const [isValid, text] = (await this.#db.read(handles, this.#calls.read)).values;
-      if (isValid && typeof text === "string") return this.markStored(id, JSON.parse(text));
+      /** @type {{values: unknown[], deadlines?: (number | undefined)[]}} */
+      const { values, deadlines } = await this.#db.read(handles, options);
+      const [isValid, text] = values;
+      if (isValid && typeof text === "string") return this.markStored(id, parseSession(text, deadlines?.[1]));
       // Without a flag, the session may be new and still on its way from another replica.
       if (isValid !== undefined || isLast) return null;
+      // During an outage, every fresh read would add its own delay.
+      options.fresh = false;
     }
   }
 
   async set(/** @type {string} */ id, /** @type {SessionData} */ session) {
     const [key, text, expiresIn] = [this.#prefix + id, JSON.stringify(session), this.#seconds(session)];
     if (expiresIn <= 0) return this.destroy(id);
-    const flag = await this.#db.dwflag(key).read(this.#calls.read);
+    // Any local copy will do, because a logout that it lacks wins over this save.
+    const local = { ...this.#calls.read, fresh: false, [ACCEPT_INCOMPLETE]: true };
+    const flag = await this.#db.dwflag(key).read(local);
     if (flag.exists && !flag.value) return;
-    const isFirst = !flag.exists && this.#stored.get(session) !== id;
+    const isFirst = !flag.exists && this.#stored.get(session)?.id !== id;
     await this.#db.batch(
       [
         { type: "lwwregister", key, set: text, expiresIn },
@@ -115,6 +129,13 @@ class StoredSessions {
   async touch(/** @type {string} */ id, /** @type {SessionData} */ session) {
     const [key, expiresIn] = [this.#prefix + id, this.#seconds(session)];
     if (expiresIn <= 0) return this.destroy(id);
+    const stored = this.#stored.get(session);
+    if (stored && Math.abs(maxAgeOf(session) - stored.maxAge) > MAX_AGE_DRIFT_MS) {
+      // express-session does not count a new `maxAge` as a change, but later renewals need it.
+      const current = await this.get(id);
+      if (current) await this.set(id, Object.assign(current, { cookie: session.cookie })).catch(ignoreBusy);
+      return;
+    }
     const renewal = /** @type {const} */ ([
       { type: "lwwregister", key, expire: true, expiresIn },
       { type: "dwflag", key, expire: true, expiresIn },
@@ -141,9 +162,11 @@ class StoredSessions {
   async all() {
     const ids = await this.#validIds();
     const sessions = [];
-    for await (const { key, value } of this.#db.list({ prefix: this.#prefix, type: "lwwregister" })) {
+    for await (const entry of this.#db.list({ prefix: this.#prefix, type: "lwwregister" })) {
+      const { key, value, expires_at: expiresAt } = /** @type {typeof entry & {expires_at?: number}} */ (entry);
       const id = key.slice(this.#prefix.length);
-      if (ids.has(id) && typeof value === "string") sessions.push([id, this.markStored(id, JSON.parse(value))]);
+      if (ids.has(id) && typeof value === "string")
+        sessions.push([id, this.markStored(id, parseSession(value, expiresAt))]);
     }
     return Object.fromEntries(sessions);
   }
@@ -159,7 +182,8 @@ class StoredSessions {
   /** @returns {Promise<Set<string>>} */
   async #validIds() {
     const ids = new Set();
-    for await (const { key, value } of this.#db.list({ prefix: this.#prefix, type: "dwflag", limit: 1000 })) {
+    const flags = this.#db.list({ prefix: this.#prefix, type: "dwflag", limit: 1000 }, { fresh: this.#fresh });
+    for await (const { key, value } of flags) {
       if (value) ids.add(key.slice(this.#prefix.length));
     }
     return ids;
@@ -167,9 +191,25 @@ class StoredSessions {
 
   /** Prefers `originalMaxAge`, because `touch` leaves an outdated `expires` in the stored text. */
   #seconds(/** @type {SessionData} */ { cookie }) {
-    if (typeof cookie?.originalMaxAge === "number") return cookie.originalMaxAge / 1000;
-    return (cookie?.expires ? new Date(cookie.expires).getTime() - Date.now() : this.#ttlMs) / 1000;
+    if (typeof cookie?.originalMaxAge === "number") return ttlSeconds(cookie.originalMaxAge);
+    return ttlSeconds(cookie?.expires ? new Date(cookie.expires).getTime() - Date.now() : this.#ttlMs);
   }
+}
+
+/** Takes the cookie's `expires` from the key's deadline, since `touch` renews only the latter. */
+function parseSession(/** @type {string} */ text, /** @type {number | undefined} */ expiresAt) {
+  const session = JSON.parse(text);
+  const maxAge = maxAgeOf(session);
+  if (expiresAt && maxAge > 0 && maxAge < TTL_MAX_MS && session.cookie.expires) {
+    // The server's clock may be ahead.
+    session.cookie.expires = new Date(Math.min(expiresAt, Date.now() + maxAge)).toISOString();
+  }
+  return session;
+}
+
+/** Returns 0 for a cookie that lasts until the browser closes. */
+function maxAgeOf(/** @type {SessionData} */ { cookie }) {
+  return Number(cookie?.originalMaxAge ?? 0);
 }
 
 /**
@@ -185,7 +225,7 @@ export function rateLimitStore(db, options = {}) {
   let windowMs = 0;
   const windowOf = (/** @type {string} */ id) => {
     if (!(windowMs > 0)) throw new TypeError("pass the store to rateLimit() first, with a windowMs above 0");
-    return new HoldingWindow(db, new FixedWindow(db, prefix + id, windowMs));
+    return new HoldingWindow(db, new FixedWindow(db, keyFor(prefix, id), windowMs));
   };
   const toHits = (slots) => ({ totalHits: total(slots), resetTime: new Date(slots.at(-1).endsAt) });
   return {
@@ -206,18 +246,12 @@ export function rateLimitStore(db, options = {}) {
       if (slot) await windowOf(id).refund(1, slot.endsAt, write);
     },
     async resetKey(id) {
-      await new HoldingWindow(db, new FixedWindow(db, prefix + id, windowMs)).delete(write);
+      await new HoldingWindow(db, new FixedWindow(db, keyFor(prefix, id), windowMs)).delete(write);
     },
     async resetAll() {
       for await (const { key } of db.list({ prefix, type: "pncounter" })) await db.pncounter(key).delete();
     },
   };
-}
-
-function checkStore(/** @type {Dayfly} */ db, /** @type {string} */ prefix) {
-  if (typeof db?.batch !== "function") throw new TypeError("a store needs a client, as from new Dayfly(url)");
-  // With an empty prefix, clearing the store would delete other data.
-  if (typeof prefix !== "string" || prefix === "") throw new TypeError("prefix must be a non-empty string");
 }
 
 /** Passes the outcome to the callback. Without one, returns the promise. */

@@ -4,7 +4,7 @@ import { bindMethods } from "./bind.js";
 import { checkOptions, DayflyError } from "./error.js";
 import { stringify } from "./json.js";
 import { readRest, readWhole } from "./pages.js";
-import { CALL_OPTIONS, query, segment, WRITE_OPTIONS } from "./transport.js";
+import { CALL_OPTIONS, query, READ_OPTIONS, segment, WRITE_OPTIONS } from "./transport.js";
 import { watch, WATCH_OPTIONS } from "./watch.js";
 
 /** The causal context of a read that observed nothing. Used for 404 responses, which carry none. */
@@ -83,7 +83,7 @@ class Handle {
   }
 
   _ask(parameters, options = {}) {
-    checkOptions(options, CALL_OPTIONS);
+    checkOptions(options, "until" in parameters ? CALL_OPTIONS : READ_OPTIONS);
     return readWhole(this.#transport, this.#path, parameters, options);
   }
 
@@ -100,7 +100,8 @@ class Handle {
   async _write(operation, argument, options = {}) {
     const json = await this._post(operation, argument, options);
     try {
-      await readRest(this.#transport, this.#path, json, {}, { signal: options.signal, deadlineMs: options.deadlineMs });
+      const { signal, deadlineMs } = options;
+      await readRest(this.#transport, this.#path, json, {}, { signal, deadlineMs, fresh: false });
     } catch (cause) {
       const message = `the write was applied, but reading the new value failed: ${cause}`;
       throw Object.assign(new DayflyError("value_unread", message, { cause }), { outcome: "unknown" });

@@ -1,5 +1,7 @@
 // JSON parsing and serialization without rounding large integers.
 
+import { brand } from "./brand.js";
+
 const NUMBER = /^-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?$/;
 /** Matches the tokens of valid JSON, except commas and colons. */
 const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{}]|[\w.+-]+/g;
@@ -17,6 +19,7 @@ export class JsonNumber {
     return this.text;
   }
 }
+brand(JsonNumber, "JsonNumber");
 
 export function parse(text, { exactNumbers = false } = {}) {
   // This also checks the syntax, so the code below sees only valid JSON.

@@ -1,4 +1,5 @@
 import { bindMethods } from "./bind.js";
+import { keyFor } from "./bounds.js";
 import { checkOptions } from "./error.js";
 import { HoldingWindow } from "./held-hits.js";
 import { CALL_OPTIONS } from "./transport.js";
@@ -32,7 +33,7 @@ export class Limiter {
     this.#limit = limit;
     this.#window = (/** @type {string} */ id) => {
       if (typeof id !== "string") throw new TypeError(`the id to limit must be a string, not ${typeof id}`);
-      return new HoldingWindow(db, new WINDOWS[algorithm](db, `${name}/${id}`, windowMs));
+      return new HoldingWindow(db, new WINDOWS[algorithm](db, keyFor(`${name}/`, id), windowMs));
     };
     bindMethods(this);
   }

@@ -4,6 +4,7 @@
 // describes the rules under "Lost writes". The Python client has the same ones in `_loss.py`.
 
 import { EMPTY_TOKEN } from "./session.js";
+import { timing } from "./time.js";
 
 /** Even a clear loss must be seen in two surveys this far apart, since frames may be in transit. */
 const CONFIRM_MS = 1000;
@@ -84,7 +85,7 @@ export class LossDetector {
     }
     const suspicion = this.#suspicion;
     const { missing } = suspicion;
-    const began = performance.now();
+    const began = timing.now();
     if (began < suspicion.nextSurvey) return "missing";
     suspicion.nextSurvey = began + SURVEY_EVERY_MS;
 

@@ -19,6 +19,11 @@ export class Session {
   #encoded = "";
   /** A session token in an unknown (newer) format, which only the server can merge. */
   opaque = "";
+  /**
+   * Sequence numbers by writer id that urgent calls no longer wait for.
+   * @type {Map<string, bigint>}
+   */
+  #waived = new Map();
 
   constructor() {
     bindMethods(this);
@@ -33,6 +38,18 @@ export class Session {
     return this.opaque || (this.#writers.size > 0 ? (this.#encoded ||= encode(this.#writers)) : "");
   }
 
+  /** Returns the token for urgent calls. */
+  _urgentToken() {
+    if (this.opaque || this.#waived.size === 0) return this._token();
+    const writers = [...this.#writers].filter(([id, number]) => this.#waived.get(id) !== number);
+    return writers.length > 0 ? encode(writers) : "";
+  }
+
+  /** Stops urgent calls from waiting for a token's writes. Other calls still report their loss. */
+  _waive(/** @type {string} */ token) {
+    for (const [id, number] of decode(token) ?? []) if (this.#writers.get(id) === number) this.#waived.set(id, number);
+  }
+
   import(token) {
     this._join(token, undefined);
   }
@@ -40,6 +57,7 @@ export class Session {
   clear() {
     this.#writers.clear();
     this.#replicas.clear();
+    this.#waived.clear();
     this.opaque = "";
   }
 
@@ -85,6 +103,7 @@ export class Session {
     this.#encoded = "";
     this.#writers.delete(id);
     this.#replicas.delete(id);
+    this.#waived.delete(id);
   }
 }
 

@@ -1,4 +1,5 @@
 import { DayflyError } from "./error.js";
+import { timing } from "./time.js";
 
 /**
  * Replicas send a keep-alive every 15 seconds, so a longer silence means that the replica is frozen
@@ -35,7 +36,7 @@ export class Subscription {
     this.deadlineMs = options.deadlineMs;
     this.onRetry = options.onRetry;
     this.silenceMs = isUntil ? options.timeoutMs : (options.silenceMs ?? SILENCE_MS);
-    this.began = performance.now();
+    this.began = timing.now();
   }
 
   get isWaiting() {
@@ -44,7 +45,7 @@ export class Subscription {
 
   /** The time left for an `until`, or the time that a watch may take to connect. */
   get leftMs() {
-    return Math.max(1, this.deadlineMs - (this.isUntil ? performance.now() - this.began : 0));
+    return Math.max(1, this.deadlineMs - (this.isUntil ? timing.now() - this.began : 0));
   }
 
   /**

@@ -3,21 +3,31 @@ import { DayflyError } from "./error.js";
 /** `setTimeout` fires immediately for delays longer than this. */
 export const TIMER_MAX_MS = 2 ** 31 - 1;
 
+/** The source of timeouts. The embedded package installs one that ignores a test's fake timers. */
+export const timing = {
+  now: () => performance.now(),
+  /** Starts a timer, and returns a function that cancels it. */
+  startTimer(/** @type {() => void} */ callback, /** @type {number} */ ms) {
+    const timer = setTimeout(callback, ms);
+    return () => clearTimeout(timer);
+  },
+};
+
 /**
  * Applies a timeout and an abort signal to a promise. Races them because some `fetch`
  * implementations ignore their signal.
  */
 export function within(ms, signal, promise) {
-  let timer, abort;
+  let cancel, abort;
   return new Promise((resolve, reject) => {
     const expire = () => reject(new DayflyError("timeout", `no response within ${Math.round(ms)} ms`));
-    timer = setTimeout(expire, Math.min(ms, TIMER_MAX_MS));
+    cancel = timing.startTimer(expire, Math.min(ms, TIMER_MAX_MS));
     abort = () => reject(aborted(signal));
     signal?.addEventListener("abort", abort);
     if (signal?.aborted) abort();
     Promise.resolve(promise).then(resolve, reject);
   }).finally(() => {
-    clearTimeout(timer);
+    cancel();
     signal?.removeEventListener("abort", abort);
   });
 }

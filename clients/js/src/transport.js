@@ -1,15 +1,17 @@
 import { DayflyError, errorOf } from "./error.js";
 import { Feeds } from "./feeds.js";
+import { checkFresh, FRESH_HEADER, freshHeader, freshnessError } from "./fresh.js";
 import { parse, stringify } from "./json.js";
 import { KeySource, SEQUENCED } from "./keys.js";
 import { LOCAL } from "./local.js";
 import { LossDetector, probe } from "./loss.js";
 import { sendNamed } from "./names.js";
 import { Session } from "./session.js";
-import { aborted, sleep, within } from "./time.js";
-import { URGENT, URGENT_DEADLINE_MS } from "./urgent.js";
+import { aborted, sleep, timing, within } from "./time.js";
+import { ACCEPT_INCOMPLETE, URGENT, URGENT_DEADLINE_MS } from "./urgent.js";
 
 export const CALL_OPTIONS = ["signal", "deadlineMs", "onRetry"];
+export const READ_OPTIONS = [...CALL_OPTIONS, "fresh"];
 export const WRITE_OPTIONS = [...CALL_OPTIONS, "idempotencyKey", "observed", "confirm"];
 
 const CONFIRMATIONS = ["local", "best-effort", "broker", "stored"];
@@ -47,6 +49,7 @@ export class Transport {
   constructor(urls, options) {
     this.#urls = [urls].flat().map(baseUrl);
     if (this.#urls.length === 0) throw new TypeError("at least one URL is required");
+    checkFresh(options.fresh);
     this.#options = options;
     this.#local = options[LOCAL];
     this.feeds = new Feeds(this, this.#local);
@@ -60,7 +63,7 @@ export class Transport {
 
   /** Reads a key from the replica in this process, or returns undefined if `send` is needed. */
   readLocally(/** @type {string} */ path) {
-    return this.#local?.cached(path, this.#sessionToken({}), this);
+    return this.#options.fresh ? undefined : this.#local?.cached(path, this.#sessionToken({}), this);
   }
 
   /** Completes the options of a call with the client's. */
@@ -82,7 +85,8 @@ export class Transport {
    */
   async send(request, options) {
     const body = request.body === undefined ? undefined : stringify(request.body);
-    if (this.#local && isPlainRead(request) && !options.signal?.aborted) {
+    const fresh = freshHeader(request, options.fresh ?? this.#options.fresh);
+    if (this.#local && !fresh && isPlainRead(request) && !options.signal?.aborted) {
       // A read that succeeds at once needs no timeout, abort controller or retry state.
       const response = await this.#local.read(request.method ?? "GET", request.path, body, this.#sessionToken(request));
       if (response && response.headers.get("dayfly-complete") !== "false") {
@@ -98,6 +102,9 @@ export class Transport {
     const wantsKey = request.write && (options.idempotencyKey ?? null) === null && this.#options.idempotency !== false;
     const own = wantsKey ? this.#keys.take() : undefined;
     const call = { ...request, body, confirm, headers: this.#headers(request, options, own?.key), inDoubt: false };
+    call.isUrgent = options[URGENT];
+    call.acceptIncomplete = options[ACCEPT_INCOMPLETE] ?? this.#options.acceptIncomplete;
+    if (fresh) call.headers.set(FRESH_HEADER, fresh);
     try {
       const response = await this.#retry(call, options);
       if (!call.headers.has("dayfly-retry")) own?.release();
@@ -112,8 +119,8 @@ export class Transport {
   /** Sets `request.inDoubt` once some attempt at a write may have been applied. */
   async #retry(request, options) {
     const { signal, deadlineMs, onRetry, timeoutMs } = this.withDefaults(options);
-    const end = performance.now() + deadlineMs;
-    const left = () => end - performance.now();
+    const end = timing.now() + deadlineMs;
+    const left = () => end - timing.now();
     const { headers, poll } = request;
     /** @type {import("./loss.js").Get} */
     const get = (url, path, own, maxMs) => {
@@ -169,6 +176,7 @@ export class Transport {
       // one.
       const mayRenew = request.isResumed && error.status === 401 && typeof this.#options.token === "function";
       if (!result.retry && !mayRenew) break;
+      if (request.isUrgent && result.error.code === "not_yet" && (await this.#waive(get, url, after))) continue;
       finding = after && result.error.code === "not_yet" ? await this.#losses.check(get, url, after) : undefined;
       if (finding === "lost") throw new DayflyError("session_lost", LOST, { status: 503 });
       if (finding && finding !== "unknown") request.isSessionAhead = finding === "missing";
@@ -191,6 +199,20 @@ export class Transport {
     throw error;
   }
 
+  /**
+   * Lets urgent calls proceed without session writes that the replica lacks, and returns whether it
+   * lacks any. A restart may have lost them, and proving that takes longer than a page can wait.
+   * @param {import("./loss.js").Get} get
+   * @param {string} url
+   * @param {string} token
+   */
+  async #waive(get, url, token) {
+    if (!token || this.session.opaque || this.#options.lossTimeoutMs === Infinity) return false;
+    if ((await probe(get, url, token)).error?.code !== "not_yet") return false;
+    this.session._waive(token);
+    return true;
+  }
+
   /** A single attempt that reports every failure in its result. */
   async #get(url, request, limitMs, signal) {
     try {
@@ -201,8 +223,9 @@ export class Transport {
     return this.#attempt(url, request, limitMs, 0, signal);
   }
 
-  #sessionToken(/** @type {{admin?: boolean}} */ request) {
-    return request.admin || this.#options.session === false ? "" : this.session._token();
+  #sessionToken(/** @type {{admin?: boolean, isUrgent?: boolean}} */ request) {
+    if (request.admin || this.#options.session === false) return "";
+    return request.isUrgent ? this.session._urgentToken() : this.session._token();
   }
 
   /** Puts the session's current token into the headers, and returns it; "" if there is none. */
@@ -315,11 +338,13 @@ export class Transport {
       const refused = NOT_APPLIED.includes(error.code) || (error.code === "no_replica" && headers.has("retry-after"));
       return { error, headers, retry: failed || status === 429 || status === 408, inDoubt: failed && !refused };
     }
-    const acceptIncomplete = request.write || request.admin || this.#options.acceptIncomplete;
+    const acceptIncomplete = request.write || request.admin || request.acceptIncomplete;
     if (headers.get("dayfly-complete") === "false" && !acceptIncomplete) {
       const message = `${url} is still bootstrapping or backfilling the view; set acceptIncomplete to read partial data`;
       return { error: new DayflyError("incomplete", message, { status }), retry: true };
     }
+    const stale = freshnessError(url, request.headers, headers);
+    if (stale) return { error: stale, retry: false };
     try {
       return { headers, json: error || status === 204 ? undefined : this.parse(text), bytes: text.length };
     } catch {

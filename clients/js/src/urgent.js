@@ -2,10 +2,14 @@
 
 /**
  * The key of an internal option. An urgent call has a short deadline, does not wait for a busy
- * replica, and drops a confirmation that the server forbids. The symbol is registered, because the
- * embedded package has its own copy of the client.
+ * replica, waits only once for the session's writes, and drops a confirmation that the server
+ * forbids. The symbols are registered, because the embedded package has its own copy of the client.
  */
 export const URGENT = Symbol.for("dayfly.urgent");
+/** The key of an internal option, with which one read accepts a bootstrapping replica. */
+export const ACCEPT_INCOMPLETE = Symbol.for("dayfly.acceptIncomplete");
+/** The key of an internal option, with which `db.read` also returns the keys' `deadlines`. */
+export const WITH_DEADLINES = Symbol.for("dayfly.withDeadlines");
 
 /** The default deadline of an urgent call, which leaves time to respond within two seconds. */
 export const URGENT_DEADLINE_MS = 1800;

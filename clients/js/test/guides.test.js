@@ -6,9 +6,10 @@ import { test } from "node:test";
 import { twoNodes } from "./partition.js";
 import { serve, up } from "./servers.js";
 
-/** Returns the variables that `names` lists. */
-async function runGuide(t, /** @type {string} */ page, names = "") {
-  const text = readFileSync(new URL(`../../../docs/guides/${page}`, import.meta.url), "utf8");
+/** Returns the variables that `names` lists. With a `heading`, runs only that section. */
+async function runGuide(t, /** @type {string} */ page, names = "", heading = "") {
+  const whole = readFileSync(new URL(`../../../docs/guides/${page}`, import.meta.url), "utf8");
+  const text = heading ? whole.split("\n## ").find((section) => section.startsWith(heading)) : whole;
   const code = Array.from(text.matchAll(/^```js\n(.*?)^```/gms), ([, block]) => block)
     .join("")
     .replaceAll("http://127.0.0.1:8080", (await up(t)).url)
@@ -27,6 +28,11 @@ async function runGuide(t, /** @type {string} */ page, names = "") {
 
 test("the recipes of Coming from Redis return the documented values", async (t) => {
   assert((await runGuide(t, "redis.md")).checks > 0);
+});
+
+test("the examples for Keyv and OpenFeature return the documented values", async (t) => {
+  assert((await runGuide(t, "keyv.md")).checks > 0);
+  assert((await runGuide(t, "../../clients/js/README.md", "", "OpenFeature")).checks > 0);
 });
 
 test("as Coming from Redis warns, two replicas can grant one lock and one id twice", async (t) => {

@@ -1,0 +1,28 @@
+import type { OpenFeatureEventEmitter, Provider } from "@openfeature/server-sdk";
+import type { Dayfly, Freshness } from "./index.js";
+
+/**
+ * A provider for OpenFeature's server SDK. Each evaluation reads the flag's key, so a flag is as
+ * current as any other read. The provider never closes `db`.
+ */
+export class DayflyProvider {
+  constructor(db: Dayfly, options?: DayflyProviderOptions);
+}
+export interface DayflyProvider extends Provider {
+  readonly events: OpenFeatureEventEmitter;
+  onClose(): Promise<void>;
+}
+
+export interface DayflyProviderOptions {
+  /** The start of the flags' key names. Default: "flags/". */
+  prefix?: string;
+  /** The deadline of an evaluation. Default: the client's if set, or else 1800. */
+  deadlineMs?: number;
+  /** Whether evaluations are fresh reads. Default: the client's option. */
+  fresh?: Freshness;
+  /**
+   * Whether to emit change events. The watch keeps the process alive until `OpenFeature.close()`.
+   * Default: true, except inside AWS Lambda and for a Lambda function URL.
+   */
+  watch?: boolean;
+}

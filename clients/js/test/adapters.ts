@@ -1,0 +1,12 @@
+// The adapters fit the types of their frameworks.
+
+import { OpenFeature } from "@openfeature/server-sdk";
+import { Dayfly } from "dayfly";
+import { KeyvDayfly } from "dayfly/keyv";
+import { DayflyProvider } from "dayfly/openfeature";
+import type { KeyvStoreAdapter } from "keyv";
+
+export function install(db: Dayfly): KeyvStoreAdapter {
+  OpenFeature.setProvider(new DayflyProvider(db, { fresh: "best-effort" }));
+  return new KeyvDayfly(db);
+}

@@ -1,0 +1,65 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Dayfly } from "dayfly";
+import { sessionStore } from "dayfly/express";
+import session from "express-session";
+import { LONG_TIMEOUTS, twoNodes } from "./partition.js";
+import { up } from "./servers.js";
+
+test("the option fresh at a server that ignores it", async (t) => {
+  const { url } = await up(t, "--replicas", "1");
+  const sent = [];
+  const ignoring = (target, { headers: { "dayfly-fresh": fresh, ...headers }, ...init }) => {
+    sent.push(fresh);
+    return fetch(target, { ...init, headers });
+  };
+  const [plain, db] = [false, true].map((fresh) => new Dayfly(url, { ...LONG_TIMEOUTS, fetch: ignoring, fresh }));
+
+  await t.test("is not sent with writes, waits, watches or status", async () => {
+    await db.gcounter("n").increment();
+    await db.view("v").define({ from: { prefix: "n" } });
+    await Promise.all([db.gcounter("n").until(1), db.status(), db.members(), db.gcounter("n").get({ fresh: false })]);
+    for await (const _ of db.gcounter("n").watch()) break;
+    assert.deepEqual(new Set(sent), new Set([undefined]));
+    await assert.rejects(db.gcounter("n").until(1, { fresh: true }), /unknown option fresh/);
+    await assert.rejects(db.gcounter("n").get({ fresh: "yes" }), /fresh must be/);
+  });
+
+  await t.test("fails every kind of read, unless it is best-effort", async () => {
+    for (const read of [
+      (client, options) => client.gcounter("n").get(options),
+      (client, options) => client.gcounter("missing/key").get(options),
+      (client, options) => client.read([client.gcounter("n")], options),
+      (client, options) => client.count({}, options),
+      (client, options) => client.keyPage({}, options),
+      (client, options) => client.view("v").get(options),
+    ]) {
+      await assert.rejects(read(db), { code: "needs_upgrade" });
+      await assert.rejects(read(plain, { fresh: true }), { code: "needs_upgrade" });
+      assert.deepEqual(await read(db, { fresh: "best-effort" }), await read(db, { fresh: false }));
+    }
+  });
+
+  await t.test("is best-effort in the session store, unless it is turned off", async () => {
+    sent.length = 0;
+    for (const fresh of [undefined, false]) await sessionStore(session, plain, { fresh, waitMs: 0 }).get("a");
+    assert.deepEqual(sent, ["best-effort", undefined]);
+  });
+});
+
+test("a fresh read waits for a lagging replica, and a session falls back to the local copy", async (t) => {
+  const { clients, apart } = await twoNodes(t);
+  const [near, far] = clients.map((db) => sessionStore(session, db));
+  await near.set("a", { cookie: {}, cart: 1 });
+  let count;
+  await apart(async () => {
+    await near.set("a", { cookie: {}, cart: 2 });
+    await clients[0].gcounter("n").increment(1, { confirm: "broker" });
+    count = clients[1]
+      .gcounter("n")
+      .get({ fresh: true })
+      .catch((error) => error);
+    assert.equal((await far.get("a")).cart, 1);
+  });
+  assert.equal(await count, 1);
+});

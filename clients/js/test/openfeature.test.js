@@ -1,0 +1,65 @@
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { test } from "node:test";
+import { OpenFeature, ProviderEvents } from "@openfeature/server-sdk";
+import { Dayfly } from "dayfly";
+import { DayflyProvider } from "dayfly/openfeature";
+import { LONG_TIMEOUTS } from "./partition.js";
+import { eventually, up } from "./servers.js";
+
+const CASES = JSON.parse(readFileSync(new URL("../../../tests/fixtures/flags.json", import.meta.url), "utf8"));
+const KINDS = { boolean: "Boolean", string: "String", number: "Number", object: "Object" };
+
+test("the OpenFeature provider", async (t) => {
+  const server = await up(t, "--replicas", "1");
+  const db = new Dayfly(server.url, { ...LONG_TIMEOUTS, exactNumbers: true });
+  t.after(() => OpenFeature.close());
+  async function use(options) {
+    await OpenFeature.setProviderAndWait(new DayflyProvider(db, options));
+    return OpenFeature.getClient();
+  }
+
+  await t.test("evaluates the cases that the Python provider does", async () => {
+    const flags = await use({ watch: false });
+    assert(CASES.length > 0);
+    for (const { flag, stored, targetingKey, value = "fallback", reason = "ERROR", error } of CASES) {
+      await db.lwwregister(`flags/${flag}`).set(stored);
+      const result = await flags[`get${KINDS[typeof value]}Details`](flag, "fallback", { targetingKey });
+      assert.deepEqual([stored, result.value, result.reason, result.errorCode], [stored, value, reason, error]);
+    }
+  });
+
+  await t.test("resolves flag keys, and names each failure", async () => {
+    const flags = await use();
+    for (const type of ["ewflag", "dwflag"]) {
+      await db[type](`flags/${type}`).enable();
+      assert.equal(await flags.getBooleanValue(type, false), true);
+      await db[type](`flags/${type}`).disable();
+      assert.equal(await flags.getBooleanValue(type, true), false);
+    }
+    assert.equal((await flags.getStringDetails("dwflag", "")).errorCode, "TYPE_MISMATCH");
+    assert.equal((await flags.getStringDetails("absent", "")).errorCode, "FLAG_NOT_FOUND");
+    assert.equal((await flags.getBooleanDetails("dwflag", true, { targetingKey: 7 })).errorCode, "INVALID_CONTEXT");
+    assert.throws(() => new DayflyProvider(server.url), /needs a client/);
+  });
+
+  for (const count of [1, 1001]) {
+    await t.test(`reports only what changes beside ${count} other flags`, async () => {
+      const [prefix, changes] = [`${count}/`, []];
+      await db.batch(Array.from({ length: count }, (_, n) => ({ type: "ewflag", key: prefix + n, enable: true })));
+      (await use({ prefix })).addHandler(ProviderEvents.ConfigurationChanged, (it) => changes.push(it.flagsChanged));
+      await db.batch([
+        { type: "ewflag", key: `${prefix}0`, delete: true },
+        { type: "lwwregister", key: `${prefix}new`, set: 1 },
+      ]);
+      await eventually(() => assert.deepEqual(changes.flat().sort(), ["0", "new"]));
+    });
+  }
+
+  await t.test("returns the default while the database is down", async () => {
+    const flags = await use({ deadlineMs: 200 });
+    await server.kill();
+    const { value, errorCode } = await flags.getNumberDetails("any", 3);
+    assert.deepEqual([value, errorCode], [3, "GENERAL"]);
+  });
+});
