@@ -8,6 +8,12 @@ export * from "./generated/client/index.js";
  */
 export function connect(options?: EmbeddedOptions): Promise<Dayfly>;
 
+/**
+ * Like `connect`, but calls with equal options return the same replica, even across hot reloads and
+ * bundles. Callbacks are not compared. After a failure or `close`, the next call starts a new one.
+ */
+export function connectShared(options?: EmbeddedOptions): Promise<Dayfly>;
+
 /** A client whose calls go to a replica in this process. */
 export class Dayfly extends Client {
   /**

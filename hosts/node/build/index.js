@@ -5,6 +5,7 @@ import { createHash } from "node:crypto";
 import { mkdirSync, readdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
+import { deflateSync } from "node:zlib";
 import ts from "typescript";
 import { transpileComponent } from "./bindings.js";
 
@@ -20,18 +21,28 @@ const written = new Set();
 write("LICENSE", readFileSync("../../LICENSE"));
 write("dist/package.json", '{ "type": "commonjs" }\n');
 for (const path of ["index.d.ts", ...filesIn("src")]) writeCommonJs(path, readFileSync(path, "utf8"));
-for (const path of [`${CLIENT}/index.d.ts`, `${CLIENT}/express.d.ts`, ...filesIn(`${CLIENT}/src`)]) {
+const declarations = readdirSync(CLIENT).filter((name) => name.endsWith(".d.ts"));
+for (const path of [...declarations.map((name) => `${CLIENT}/${name}`), ...filesIn(`${CLIENT}/src`)]) {
   writeModule(path.replace(CLIENT, "generated/client"), readFileSync(path, "utf8"));
 }
+/** @type {Record<string, string>} */
+const inlined = {};
 for (const [name, component] of Object.entries({ replica, host })) {
   const { bindings, modules } = await transpileComponent(name, component);
   writeModule(`generated/${name}.js`, bindings);
-  for (const [file, bytes] of modules) write(`generated/${file}`, bytes);
+  for (const [file, bytes] of modules) {
+    write(`generated/${file}`, bytes);
+    inlined[file] = deflateSync(bytes).toString("base64");
+  }
 }
-// Both module formats can load CommonJS, whereas `import.meta` exists in only one.
+write("generated/inlined.cjs", `module.exports = ${JSON.stringify(inlined, null, 2)};\n`);
+// Both module formats can load CommonJS, whereas `import.meta` exists in only one. In a bundle,
+// `module.path` is undefined.
 const hash = createHash("sha256").update(replica).digest("hex");
-write("generated/assets.cjs", `exports.directory = __dirname;\nexports.replicaHash = "${hash}";\n`);
-write("dist/generated/assets.cjs", 'module.exports = require("../../generated/assets.cjs");\n');
+write("generated/assets.cjs", `// @ts-nocheck\nexports.directory = module.path;\nexports.replicaHash = "${hash}";\n`);
+for (const name of ["assets.cjs", "inlined.cjs"]) {
+  write(`dist/generated/${name}`, `module.exports = require("../../generated/${name}");\n`);
+}
 for (const path of [...filesIn("generated"), ...filesIn("dist")]) if (!written.has(resolve(path))) rmSync(path);
 
 function filesIn(/** @type {string} */ directory) {

@@ -2,10 +2,9 @@
 //
 // This uses amqplib's callback API, because promises would reorder replies and deliveries.
 
-import { X509Certificate } from "node:crypto";
-import { readFileSync } from "node:fs";
+import { authorities } from "./authorities.js";
 import { BrokerChannel, replyOf } from "./broker-channel.js";
-import { loadAmqp, loadTls } from "./lazy.cjs";
+import { loadAmqp } from "./lazy.cjs";
 
 /**
  * @typedef {import("./broker-channel.js").Variant} Variant
@@ -87,7 +86,7 @@ class BrokerConnection {
       noDelay: true,
       signal: this.#abort.signal,
       clientProperties: { connection_name: endpoint.name },
-      ca: endpoint.tls && endpoint.ca ? [...loadTls().rootCertificates, readAuthority(endpoint.ca)] : undefined,
+      ca: endpoint.tls ? authorities([endpoint.ca]) : undefined,
     };
     loadAmqp().connect(address, options, (error, model) => {
       // amqplib drops the code and text of a rejected `connection.open`, which may be temporary.
@@ -147,21 +146,6 @@ class BrokerConnection {
       const events = this.#events.splice(0);
       if (!this.#abort.signal.aborted) this.#report(events);
     });
-  }
-}
-
-/**
- * Reads a PEM file of certificate authorities. Node would silently ignore an invalid one.
- * @param {string} path
- */
-function readAuthority(path) {
-  try {
-    const pem = readFileSync(path, "utf8");
-    void new X509Certificate(pem);
-    return pem;
-  } catch (cause) {
-    const message = `cannot read a PEM certificate from ${path}: ${/** @type {Error} */ (cause).message}`;
-    throw Object.assign(new Error(message), { code: "INVALID_CA" });
   }
 }
 

@@ -6,20 +6,11 @@ import { join } from "node:path";
 import { directory } from "../generated/assets.cjs";
 import { instantiate as instantiateHost } from "../generated/host.js";
 import { instantiate as instantiateReplica } from "../generated/replica.js";
+import { loadInlined, loadZlib } from "./lazy.cjs";
+import { steadyMs } from "./real-time.js";
 import { randomU64 } from "./snapstart.js";
 
 /** @typedef {Record<string, (...all: any[]) => any>} Runtime The functions of wit/runtime/runtime.wit. */
-
-const WASI = {
-  "wasi:clocks/wall-clock": {
-    now() {
-      const ms = Date.now();
-      return { seconds: BigInt(Math.floor(ms / 1000)), nanoseconds: (ms % 1000) * 1e6 };
-    },
-  },
-  "wasi:clocks/monotonic-clock": { now: process.hrtime.bigint },
-  "wasi:random/random": { getRandomU64: randomU64 },
-};
 
 /**
  * The compiled code, which all instances share.
@@ -27,14 +18,45 @@ const WASI = {
  */
 const modules = new Map();
 
-/** @returns {Runtime} */
-export function instantiate() {
-  const exports = Object.entries(instantiateReplica(compile, WASI));
+/**
+ * @param {import("./wall-clock.js").WallClock} clock
+ * @returns {Runtime}
+ */
+export function instantiate(clock) {
+  const exports = Object.entries(
+    instantiateReplica(
+      compile,
+      wasi(() => clock.readForReplica()),
+    ),
+  );
   const imports = Object.fromEntries(exports.map(([name, functions]) => [name.split("@")[0], functions]));
-  return /** @type {any} */ (instantiateHost(compile, { ...imports, ...WASI })).runtime;
+  return /** @type {any} */ (instantiateHost(compile, { ...imports, ...wasi(() => clock.read()) })).runtime;
+}
+
+function wasi(/** @type {() => number} */ wallMs) {
+  return {
+    "wasi:clocks/wall-clock": {
+      now() {
+        const ms = wallMs();
+        return { seconds: BigInt(Math.floor(ms / 1000)), nanoseconds: (ms % 1000) * 1e6 };
+      },
+    },
+    "wasi:clocks/monotonic-clock": { now: () => BigInt(Math.floor(steadyMs() * 1e6)) },
+    "wasi:random/random": { getRandomU64: randomU64 },
+  };
 }
 
 function compile(/** @type {string} */ file) {
-  if (!modules.has(file)) modules.set(file, new WebAssembly.Module(readFileSync(join(directory, file))));
+  if (!modules.has(file)) modules.set(file, new WebAssembly.Module(readModule(file)));
   return modules.get(file);
+}
+
+/** Bundlers and file tracers keep only JavaScript. The inlined copy serves them, but loads slower. */
+function readModule(/** @type {string} */ file) {
+  try {
+    if (directory) return readFileSync(/* turbopackIgnore: true */ join(/* turbopackIgnore: true */ directory, file));
+  } catch (/** @type {any} */ error) {
+    if (error.code !== "ENOENT") throw error;
+  }
+  return loadZlib().inflateSync(Buffer.from(loadInlined()[file], "base64"), { chunkSize: 1 << 20 });
 }

@@ -1,20 +1,26 @@
-import { setImmediate } from "node:timers/promises";
 import { Dayfly as Client } from "../generated/client/src/database.js";
 import { checkOptions, DayflyError } from "../generated/client/src/error.js";
 import { LOCAL } from "../generated/client/src/local.js";
-import { within } from "../generated/client/src/time.js";
+import { timing, within } from "../generated/client/src/time.js";
 import { cacheHandles } from "./handle-cache.js";
 import { createHandler, listen } from "./http.js";
 import { awaitStart, createHost, wrapHandler } from "./lambda.js";
 import { LOCAL_URL, LocalReplica } from "./local.js";
-import { splitOptions } from "./settings.js";
+import { nextTurn, startTimer, steadyMs } from "./real-time.js";
+import { givenSetting, splitOptions } from "./settings.js";
+import { warnAboutPileUp, warnAboutSettings } from "./warnings.js";
 
 /** @typedef {import("../index.js").EmbeddedOptions & {[INTERNALS]?: import("./host.js").HostOptions}} Options */
 
 /** The key of an option with which tests replace the broker adapter. */
 export const INTERNALS = Symbol("internals");
+/** The key of a property that other copies of this package read too. */
+export const IS_CLOSING = Symbol.for("dayfly.isClosing");
 const START_TIMEOUT_MS = 30_000;
 const CLOSE_TIMEOUT_MS = 10_000;
+const RETENTION_MAX_SECONDS = 604_800;
+
+Object.assign(timing, { now: steadyMs, startTimer });
 
 /** A client with its own replica. Its methods are documented in index.d.ts. */
 export class Dayfly extends Client {
@@ -29,6 +35,11 @@ export class Dayfly extends Client {
     const { client, settings, environment, log } = splitOptions(options);
     // A constructor cannot reject, so it has no other way to handle an outage.
     if (options.retryStart === undefined) settings.push(["retry-start", "true"]);
+    const given = (/** @type {string} */ name) => givenSetting(name, settings, environment);
+    // The longer the retention, the fewer steps a jump of the clock takes (wall-clock.js).
+    if (!given("broker") && !given("data") && given("retention") === undefined) {
+      settings.push(["retention", String(RETENTION_MAX_SECONDS)]);
+    }
     const host = createHost(settings, { environment, log, ...options[INTERNALS] });
     const local = new LocalReplica(host);
     try {
@@ -37,6 +48,8 @@ export class Dayfly extends Client {
       host.leave(0);
       throw error;
     }
+    warnAboutSettings(host, given);
+    warnAboutPileUp(host);
     cacheHandles(this);
     this.#host = host;
     this.#local = local;
@@ -57,6 +70,10 @@ export class Dayfly extends Client {
     });
     db.#checkOpen();
     return db;
+  }
+
+  get [IS_CLOSING]() {
+    return this.#closing !== undefined || this.#host.isStopped;
   }
 
   async ready() {
@@ -84,7 +101,7 @@ export class Dayfly extends Client {
 
   async #close(/** @type {number} */ timeoutMs) {
     // Let the writes that were called just before reach the replica.
-    await setImmediate();
+    await nextTurn();
     if (this.#host.isStopped) return;
     this.#local.close();
     this.#host.leave(timeoutMs);

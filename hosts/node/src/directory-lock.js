@@ -11,7 +11,7 @@ import { readdir, rename, rm, symlink } from "node:fs/promises";
 import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { setTimeout } from "node:timers/promises";
+import { startTimer } from "./real-time.js";
 
 /** The name of a holder's socket. The runtime component ignores names that start with a dot. */
 const SOCKET = /^\.dayfly-(shared|sole)-(\d+)-[0-9a-f]{8}$/;
@@ -60,7 +60,7 @@ export function lockDirectory(directory, isShared) {
           `${directory} is in use by process ${holder}; replicas can share a directory only if all of them have a broker`,
         );
       }
-      await setTimeout(Math.random() * PAUSE_MAX_MS);
+      await new Promise((resolve) => startTimer(() => resolve(undefined), Math.random() * PAUSE_MAX_MS));
     }
   });
 }

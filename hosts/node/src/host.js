@@ -2,11 +2,13 @@
 
 import { EventEmitter } from "node:events";
 import { resolve } from "node:path";
-import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 import { replicaHash } from "../generated/assets.cjs";
 import { BrokerAdapter } from "./broker.js";
 import { instantiate } from "./component.js";
-import { DirectoryStore, fetchValue, readValue } from "./operations.js";
+import { DirectoryStore, readValue } from "./operations.js";
+import { fetchValue } from "./outbound.js";
+import { onNextTurn, startTimer, steadyMs } from "./real-time.js";
+import { WallClock } from "./wall-clock.js";
 
 /**
  * @typedef {import("./component.js").Runtime} Runtime
@@ -29,6 +31,12 @@ import { DirectoryStore, fetchValue, readValue } from "./operations.js";
 /** A replica that traps again within this time is not restarted. */
 const RESTART_INTERVAL_MS = 10_000;
 const TIMER_MAX_MS = 2 ** 31 - 1;
+const RETENTION_DEFAULT_SECONDS = 7200;
+/** How soon the watches of an in-memory database notice that a test has moved the clock. */
+const CLOCK_CHECK_MS = 250;
+const SETTLE_POLLS_MAX = 100;
+/** A read that makes the replica look at the clock. It costs little, because it names no type. */
+const EMPTY_READ = { caller: "trusted", method: "GET", target: "/v1/data/-/-", headers: "", body: new Uint8Array() };
 
 /** Runs one replica. Emits `started`, `ready`, `suspended`, `restarted` and `stopped`. */
 export class Host extends EventEmitter {
@@ -53,8 +61,8 @@ export class Host extends EventEmitter {
   #responders = new Map();
   /** @type {Set<AbortController>} */
   #fetches = new Set();
-  /** @type {NodeJS.Timeout | undefined} */
-  #timer;
+  #clock = new WallClock();
+  #cancelTimer = () => {};
   #lastId = 0;
   #restartedAt = -Infinity;
   #isPollScheduled = false;
@@ -64,7 +72,7 @@ export class Host extends EventEmitter {
   #isLeaving = false;
   #isMemoryOnly;
   #logsJson;
-  #isSilent;
+  #logLevel;
 
   /**
    * Throws a `TypeError` if a setting is invalid.
@@ -81,7 +89,9 @@ export class Host extends EventEmitter {
     this.#isMemoryOnly = !hasBroker && !data;
     this.#logsJson = this.setting("log-format") === "json";
     this.#isUnattended = this.setting("retry-start") === "true";
-    this.#isSilent = this.setting("log-level") === "off";
+    this.#logLevel = this.setting("log-level");
+    const retentionMs = Number(this.setting("retention") ?? RETENTION_DEFAULT_SECONDS) * 1000;
+    if (!hasBroker) this.#clock.divideJumps(retentionMs, () => this.#settle());
   }
 
   get isStopped() {
@@ -150,10 +160,10 @@ export class Host extends EventEmitter {
   }
 
   log(/** @type {string} */ level, /** @type {string} */ message) {
-    if (this.#isSilent) return;
+    if (this.#logLevel === "off" || (this.#logLevel === "error" && level !== "error")) return;
     const { log } = this.#options;
     // An exception of the callback must not interrupt a list of commands.
-    if (log) return queueMicrotask(() => log(level, message));
+    if (log) return void Promise.resolve().then(() => log(level, message));
     const record = { timestamp: new Date(), level: level.toUpperCase(), message };
     process.stderr.write(`${this.#logsJson ? JSON.stringify(record) : `dayfly: ${level}: ${message}`}\n`);
   }
@@ -165,7 +175,7 @@ export class Host extends EventEmitter {
       transport = "library",
       Adapter = BrokerAdapter,
     } = this.#options;
-    const runtime = instantiate();
+    const runtime = instantiate(this.#clock);
     const identity = { host: "embedded", componentHash: replicaHash };
     try {
       runtime.start({ ...identity, settings: this.#settings, environment, scheduling, transport });
@@ -198,21 +208,34 @@ export class Host extends EventEmitter {
     this.version++;
     if (this.#isPollScheduled || this.isStopped) return;
     this.#isPollScheduled = true;
-    setImmediate(() => this.#poll());
+    onNextTurn(() => this.#poll());
   }
 
+  /** Returns whether more work is due at once. */
   #poll() {
     this.version++;
     this.#isPollScheduled = false;
-    clearTimeout(this.#timer);
     const runtime = this.#runtime;
     const { commands = [], timeoutMs } = this.#guard(({ poll }) => poll()) ?? {};
+    this.#cancelTimer();
     for (const command of commands) if (runtime === this.#runtime) this.#perform(command);
-    if (timeoutMs === undefined || this.isStopped) return;
-    if (timeoutMs === 0) return this.#schedulePoll();
-    this.#timer = setTimeout(() => this.#schedulePoll(), Math.min(timeoutMs, TIMER_MAX_MS));
+    if (timeoutMs === undefined || this.isStopped) return false;
+    if (timeoutMs === 0) {
+      this.#schedulePoll();
+      return true;
+    }
+    const maxMs = this.#isMemoryOnly && this.#responders.size > 0 ? CLOCK_CHECK_MS : TIMER_MAX_MS;
     // An in-memory database has nothing to flush, so it need not be closed.
-    if (this.#isMemoryOnly && this.#isReady && !this.#isLeaving) this.#timer.unref();
+    const ref = !this.#isMemoryOnly || !this.#isReady || this.#isLeaving;
+    this.#cancelTimer = startTimer(() => this.#schedulePoll(), Math.min(timeoutMs, maxMs), ref);
+    return false;
+  }
+
+  #settle() {
+    const id = this.#nextId();
+    this.#request(id, EMPTY_READ);
+    for (let polls = 0; polls < SETTLE_POLLS_MAX; polls++) if (!this.#poll()) break;
+    this.call((runtime) => runtime.cancel(id));
   }
 
   #perform(/** @type {{tag: string, val: any}} */ { tag, val }) {
@@ -265,7 +288,10 @@ export class Host extends EventEmitter {
   #fetch(/** @type {Parameters<typeof fetchValue>[0]} */ request) {
     const stop = new AbortController();
     this.#fetches.add(stop);
-    return fetchValue(request, stop).finally(() => this.#fetches.delete(stop));
+    const variables = { ...process.env, ...Object.fromEntries(this.#options.environment ?? []) };
+    return fetchValue(request, { variables, caFile: this.setting("ca-file") }, stop).finally(() =>
+      this.#fetches.delete(stop),
+    );
   }
 
   async #complete(/** @type {number} */ id, /** @type {Promise<import("./operations.js").Outcome>} */ operation) {
@@ -277,6 +303,7 @@ export class Host extends EventEmitter {
   /** Calls the component. After a trap its state is undefined, so it is never called again. */
   #guard(/** @type {(runtime: Runtime) => any} */ action) {
     try {
+      if (this.#runtime) this.#clock.catchUp();
       return this.#runtime && action(this.#runtime);
     } catch (error) {
       this.#recover(`the replica crashed: ${error}`);
@@ -284,10 +311,10 @@ export class Host extends EventEmitter {
   }
 
   #recover(/** @type {string} */ failure) {
-    const isRepeated = performance.now() - this.#restartedAt < RESTART_INTERVAL_MS;
+    const isRepeated = steadyMs() - this.#restartedAt < RESTART_INTERVAL_MS;
     // A restarted in-memory database would silently be empty.
     if (this.#isMemoryOnly || this.#isLeaving || isRepeated) return this.#stop(failure);
-    this.#restartedAt = performance.now();
+    this.#restartedAt = steadyMs();
     this.log("error", `${failure}; restarting it`);
     this.#release();
     try {
@@ -309,7 +336,7 @@ export class Host extends EventEmitter {
 
   #release() {
     this.#runtime = undefined;
-    clearTimeout(this.#timer);
+    this.#cancelTimer();
     this.#broker?.destroy();
     this.#broker = undefined;
     for (const stop of this.#fetches) stop.abort();

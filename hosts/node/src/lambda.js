@@ -1,8 +1,9 @@
 // Reports invocations to the runtime on AWS Lambda, which freezes the process as soon as the
 // handler's promise resolves. The component decides when the replica wakes and suspends.
 
-import { setImmediate } from "node:timers/promises";
 import { Host } from "./host.js";
+import { nextTurn } from "./real-time.js";
+import { givenSetting } from "./settings.js";
 import { checkSnapshotIsTaken } from "./snapstart.js";
 
 /** The time granted to a call when Lambda's deadline is unknown. It exceeds any long poll. */
@@ -18,7 +19,7 @@ const INVOCATION_MAX_MS = 900_000;
  */
 export function createHost(settings, options) {
   const variables = new Map(options.environment);
-  const broker = new Map(settings).get("broker") ?? variables.get("DAYFLY_BROKER");
+  const broker = givenSetting("broker", settings, options.environment);
   // The option `env` selects settings, and cannot stop Lambda from freezing the process.
   const isLambda = process.env.AWS_LAMBDA_RUNTIME_API || variables.get("AWS_LAMBDA_RUNTIME_API");
   if (!isLambda || !broker) return new Host(settings, options);
@@ -102,7 +103,7 @@ class InvokedHost extends Host {
       return await handler();
     } finally {
       // Let writes that the handler did not await reach the replica.
-      await setImmediate();
+      await nextTurn();
       if (--this.#running === 0) {
         this.#calls.clear();
         this.#finishing++;

@@ -1,8 +1,8 @@
 // Connects the client to the replica in its process (clients/js/src/local.js).
 
-import { setImmediate } from "node:timers/promises";
 import { DayflyError } from "../generated/client/src/error.js";
 import { ReadCache } from "./read-cache.js";
+import { nextTurn, steadyMs } from "./real-time.js";
 
 /** @typedef {import("./host.js").Host} Host */
 
@@ -127,8 +127,8 @@ export class LocalReplica {
    * reads would otherwise block all timers and sockets, and never see another replica's write.
    */
   #overdueTurn() {
-    const now = performance.now();
-    this.#turn ??= { began: now, next: setImmediate().then(() => (this.#turn = undefined)) };
+    const now = steadyMs();
+    this.#turn ??= { began: now, next: nextTurn().then(() => (this.#turn = undefined)) };
     return now - this.#turn.began > TURN_MAX_MS ? this.#turn.next : undefined;
   }
 }

@@ -1,4 +1,4 @@
-// The file and HTTP operations that the runtime component requests.
+// The file operations that the runtime component requests.
 
 import { randomUUID } from "node:crypto";
 import { lstat, mkdir, open, readdir, readFile, rename, rm, writeFile } from "node:fs/promises";
@@ -96,41 +96,6 @@ export class DirectoryStore {
 
 export async function readValue(/** @type {string} */ path) {
   return { tag: "value", val: await readFile(path) };
-}
-
-/**
- * Makes an HTTP request, for a webhook or an identity provider's keys.
- * @param {{method: string, url: string, headers: [string, string][], body: Uint8Array<ArrayBuffer>,
- *   timeoutMs: number, readBytes: number}} request
- * @param {AbortController} stop
- * @returns {Promise<Outcome>}
- */
-export async function fetchValue({ method, url, headers, body, timeoutMs, readBytes }, stop) {
-  const timer = setTimeout(() => stop.abort(), timeoutMs);
-  try {
-    const init = { method, headers, body: body.length > 0 ? body : undefined, signal: stop.signal };
-    const response = await fetch(url, { ...init, redirect: "manual" });
-    const reader = response.body?.getReader();
-    const chunks = [];
-    for (let length = 0; length < readBytes;) {
-      const chunk = (await reader?.read())?.value;
-      if (!chunk) break;
-      chunks.push(chunk);
-      length += chunk.length;
-    }
-    await reader?.cancel();
-    return { tag: "fetched", val: [response.status, response.headers.get("location"), Buffer.concat(chunks)] };
-  } catch (/** @type {any} */ error) {
-    if (stop.signal.aborted) return { tag: "failed", val: `no response within ${timeoutMs / 1000} s` };
-    // The error's message may quote a URL or header that contains a secret.
-    return {
-      tag: "failed",
-      val: `no response: ${error.cause?.code ?? "the URL, its port or a header is not allowed"}`,
-    };
-  } finally {
-    clearTimeout(timer);
-    stop.abort();
-  }
 }
 
 async function flush(/** @type {string} */ path, /** @type {string} */ flags) {

@@ -11,16 +11,17 @@ const CLIENT_OPTIONS = [
   "lossTimeoutMs",
   "acceptIncomplete",
   "exactNumbers",
+  "fresh",
 ];
 /** Accepted so that the options of a remote client can be reused. They have no effect. */
 const NETWORK_OPTIONS = ["token", "tokenHeader", "headers", "fetch"];
 
 /** @param {import("../index.js").EmbeddedOptions} options */
-export function splitOptions(options) {
+export function splitOptions(options, defaultEnv = process.env) {
   if (Object.prototype.toString.call(options) !== "[object Object]") {
     throw new TypeError('an embedded replica takes options instead of a URL, as in {broker: "amqp://..."}');
   }
-  const { env = process.env, log, ...rest } = options;
+  const { env = defaultEnv, log, ...rest } = options;
   if (typeof env !== "object" || env === null) throw new TypeError("env must be an object, such as process.env or {}");
   if (log !== undefined && typeof log !== "function") {
     throw new TypeError("log must be a function; the option for the broker log is brokerLog");
@@ -38,6 +39,17 @@ export function splitOptions(options) {
   /** @type {[string, string][]} */
   const environment = Object.entries(env).map(([name, value]) => [name, String(value ?? "")]);
   return { client, settings, environment, log };
+}
+
+/**
+ * Returns the text of a setting if an option or a variable supplies it.
+ * @param {string} name
+ * @param {[string, string][]} settings
+ * @param {[string, string][]} [environment]
+ */
+export function givenSetting(name, settings, environment = []) {
+  const variable = `DAYFLY_${name.toUpperCase().replaceAll("-", "_")}`;
+  return (settings.find(([key]) => key === name) ?? environment.find(([key]) => key === variable))?.[1];
 }
 
 function toText(/** @type {string} */ name, /** @type {unknown} */ value) {

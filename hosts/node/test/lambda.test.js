@@ -2,7 +2,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { OpenFeature } from "@openfeature/server-sdk";
 import { connect as connectBroker } from "amqplib";
+import { DayflyProvider } from "dayfly-embedded/openfeature";
 import { newCluster, open } from "./databases.js";
 
 // The package only checks that this variable is set.
@@ -79,4 +81,19 @@ test("the wrapper keeps the marks of a streaming handler", async (t) => {
   await wrapped({}, stream, { getRemainingTimeInMillis: () => 60_000 });
   assert.deepEqual([wrapped[streaming], stream], ["response", [1]]);
   await assertSuspended();
+});
+
+test("the OpenFeature provider sees each change, and lets the replica suspend", async (t) => {
+  const { db, peer, assertSuspended } = await openFunction(t);
+  Object.assign(process.env, env);
+  const provider = new DayflyProvider(db, { deadlineMs: 90_000 });
+  delete process.env.AWS_LAMBDA_RUNTIME_API;
+  await OpenFeature.setProviderAndWait(provider);
+  t.after(() => OpenFeature.close());
+  const evaluate = () => OpenFeature.getClient().getNumberValue("size", -1);
+  for (const [size, handler] of [evaluate, evaluate, db.lambda(evaluate), db.lambda(evaluate)].entries()) {
+    await peer.lwwregister("flags/size").set(size);
+    assert.equal(await handler(), size);
+    await assertSuspended();
+  }
 });

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { copyFileSync, writeFileSync } from "node:fs";
+import { copyFileSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { start, TEST_TIMEOUT_MS } from "../../../clients/js/test/servers.js";
@@ -30,6 +30,25 @@ test("the packed package", async (t) => {
         await db.close();
       })`;
       assert.equal(run(process.execPath, ...flags, "-e", script), "1 function");
+    }
+  });
+
+  await t.test("runs from the guide's esbuild bundles, without node_modules", () => {
+    const commands = readFileSync(`${ROOT}/../../docs/guides/embedded.md`, "utf8").match(/(?<=^npx esbuild ).*/gm);
+    assert.equal(commands.length, 2);
+    const source = `import { connect } from "dayfly-embedded";
+      connect(JSON.parse(process.argv[2])).then(async (db) => {
+        await db.listen(0);
+        console.log(await db.gcounter("n").increment(7), "require" in globalThis);
+        await db.close();
+      });`;
+    writeFileSync(`${cwd}/app.js`, source);
+    for (const command of commands) {
+      run(`${ROOT}/node_modules/.bin/esbuild`, ...command.split(" "));
+      const file = command.split("/").at(-1);
+      const deployed = `${scratchDirectory()}/${file}`;
+      renameSync(`${cwd}/out/${file}`, deployed);
+      assert.equal(run(process.execPath, deployed, JSON.stringify(newCluster())), "7 false");
     }
   });
 
