@@ -14,6 +14,7 @@ use crate::jwt::{UnverifiedJwt, excerpt};
 const KEYS_MAX: usize = 64;
 /// Minimum size of an RSA modulus (RFC 7518, section 3.3).
 const RSA_BITS_MIN: usize = 2_048;
+const COORDINATE_BYTES: usize = 32;
 
 /// The keys of a JWKS, each with its id. An unusable key does not invalidate the set. It is kept
 /// with the reason, which is reported if a token names that key.
@@ -87,8 +88,15 @@ impl JsonWebKey {
                 RsaPublicKey::new(modulus, BigUint::from_bytes_be(&bytes("e")?)).map(Self::Rs256).map_err(|_| MALFORMED)
             }
             (Some("EC"), None | Some("ES256")) if jwk["crv"] == "P-256" => {
+                // Some providers encode a coordinate as an integer: without its leading zeros, or
+                // with one for the sign.
+                let coordinate = |name| {
+                    let digits = BigUint::from_bytes_be(&bytes(name)?).to_bytes_be();
+                    let zeros = COORDINATE_BYTES.checked_sub(digits.len());
+                    zeros.map(|zeros| [vec![0; zeros], digits].concat()).ok_or(MALFORMED)
+                };
                 // The tag 4 marks an uncompressed point (SEC 1, section 2.3.3).
-                let point = [vec![4], bytes("x")?, bytes("y")?].concat();
+                let point = [vec![4], coordinate("x")?, coordinate("y")?].concat();
                 VerifyingKey::from_sec1_bytes(&point).map(Self::Es256).map_err(|_| MALFORMED)
             }
             _ => Err("is not an RS256 or ES256 key"),
@@ -108,5 +116,23 @@ impl JsonWebKey {
             Self::Rs256(key) => key.verify(Pkcs1v15Sign::new::<Sha256>(), &Sha256::digest(message), signature).is_ok(),
             Self::Es256(key) => Signature::from_slice(signature).is_ok_and(|it| key.verify(message, &it).is_ok()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use p256::ecdsa::SigningKey;
+
+    use super::*;
+
+    #[test]
+    fn coordinate_may_have_fewer_or_more_leading_zeros() {
+        let key_of = |seed: u32| *SigningKey::from_slice(&Sha256::digest(seed.to_be_bytes())).unwrap().verifying_key();
+        let key = (0..).map(key_of).find(|key| key.to_encoded_point(false).as_bytes()[1] == 0).unwrap();
+        let point = key.to_encoded_point(false);
+        let [x, y] =
+            [&point.as_bytes()[2..33], &[&[0], &point.as_bytes()[33..]].concat()].map(|it| URL_SAFE_NO_PAD.encode(it));
+        let parsed = JsonWebKey::parse(&serde_json::json!({"kty": "EC", "crv": "P-256", "x": x, "y": y}));
+        assert!(parsed == Ok(JsonWebKey::Es256(key)));
     }
 }

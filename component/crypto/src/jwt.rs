@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use jwt_compact::UntrustedToken;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
@@ -11,9 +11,19 @@ use crate::{AccessClaims, AccessGrant};
 /// Maximum number of characters of untrusted text that an error message repeats.
 const EXCERPT_CHARS_MAX: usize = 120;
 
+/// The header fields that Dayfly uses. Others may have any value.
+#[derive(Deserialize)]
+struct JwtHeader {
+    alg: String,
+    kid: Option<String>,
+    #[serde(flatten)]
+    others: Map<String, Value>,
+}
+
 /// A decoded token whose signature has not been checked.
 pub struct UnverifiedJwt<'a> {
-    token: UntrustedToken<'a, Map<String, Value>>,
+    header: JwtHeader,
+    signature: Vec<u8>,
     /// The encoded header and claims, which the signature covers.
     pub(crate) message: &'a [u8],
     /// A JSON object.
@@ -28,17 +38,24 @@ impl<'a> UnverifiedJwt<'a> {
         if text.split('.').count() == 5 {
             return Err("the token is encrypted (JWE): request a signed token for your API's audience".to_owned());
         }
-        let token = UntrustedToken::<Map<String, Value>>::try_from(text).map_err(|_| NOT_JWT)?;
-        if let Some(extensions) = token.header().other_fields.get("crit") {
+        let (message, signature) = text.rsplit_once('.').ok_or(NOT_JWT)?;
+        let (header, payload) = message.split_once('.').ok_or(NOT_JWT)?;
+        let [header, payload, signature] =
+            [header, payload, signature].map(|it| URL_SAFE_NO_PAD.decode(it).map_err(|_| NOT_JWT));
+        let header: JwtHeader = serde_json::from_slice(&header?).map_err(|_| NOT_JWT)?;
+        if let Some(extensions) = header.others.get("crit") {
             return Err(format!(
                 "its crit header requires unsupported extensions: {}",
                 excerpt(&extensions.to_string())
             ));
         }
-        let (message, _) = text.rsplit_once('.').ok_or(NOT_JWT)?;
-        let payload = message.split_once('.').and_then(|(_, payload)| URL_SAFE_NO_PAD.decode(payload).ok());
-        let claims = payload.and_then(|json| serde_json::from_slice(&json).ok()).filter(Value::is_object);
-        Ok(Self { token, message: message.as_bytes(), claims: claims.ok_or("its claims are not a JSON object")? })
+        let claims = serde_json::from_slice(&payload?).ok().filter(Value::is_object);
+        Ok(Self {
+            header,
+            signature: signature?,
+            message: message.as_bytes(),
+            claims: claims.ok_or("its claims are not a JSON object")?,
+        })
     }
 
     /// Returns whether the token's algorithm is one that is verified with an identity provider's
@@ -58,15 +75,15 @@ impl<'a> UnverifiedJwt<'a> {
 
     /// Returns the `kid` header.
     pub fn key_id(&self) -> Option<&str> {
-        self.token.header().key_id.as_deref()
+        self.header.kid.as_deref()
     }
 
     pub(crate) fn algorithm(&self) -> &str {
-        self.token.algorithm()
+        &self.header.alg
     }
 
     pub(crate) fn signature(&self) -> &[u8] {
-        self.token.signature_bytes()
+        &self.signature
     }
 
     /// Returns a claim, or `None` if it is missing or null. A name that starts with `/` is a JSON

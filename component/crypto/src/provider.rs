@@ -4,6 +4,11 @@ use crate::jwt::{UnverifiedJwt, excerpt};
 use crate::rule::GrantRule;
 use crate::{AccessClaims, JsonWebKeySet};
 
+/// Google issues tokens under both spellings.
+const GOOGLE_ISSUERS: [&str; 2] = ["https://accounts.google.com", "accounts.google.com"];
+/// Keycloak's own services, which it lists in `aud` whichever application requested the token.
+const KEYCLOAK_AUDIENCES: [&str; 3] = ["account", "broker", "realm-management"];
+
 /// The trusted identity provider. It rejects every token until its keys are set.
 pub struct IdentityProvider {
     issuer: String,
@@ -63,28 +68,44 @@ impl IdentityProvider {
 
     fn claims(&self, token: &UnverifiedJwt<'_>) -> Result<AccessClaims, String> {
         let issuer: String = token.claim("iss")?.ok_or("the token has no iss claim")?;
-        if issuer != self.issuer {
+        if issuer != self.issuer && ![&*issuer, &self.issuer].iter().all(|it| GOOGLE_ISSUERS.contains(it)) {
             return Err(format!("its iss claim is {:?}, but token-issuer is {:?}", excerpt(&issuer), self.issuer));
         }
         let mut claims = token.access_claims(self.grants_claim())?;
-        let (name, audiences) = match claims.aud.take() {
-            Some(audiences) => ("aud", audiences),
-            // Amazon Cognito's access tokens identify the application only by `client_id`.
-            None => ("client_id", vec![token.claim("client_id")?.ok_or("the token has no aud or client_id claim")?]),
-        };
-        if !audiences.iter().any(|audience| self.audiences.contains(audience)) {
-            return Err(format!("its {name} claim {:?} does not match token-audience", excerpt(&audiences.join(", "))));
-        }
+        self.check_audience(token, claims.aud.take())?;
         let subject = token.claim::<String>("sub")?.filter(|subject| !subject.is_empty());
         let subject = subject.ok_or("its sub claim is missing or empty")?;
         claims.grants.extend(self.rules.iter().map(|rule| rule.grant(&subject)));
         Ok(claims)
     }
+
+    /// Checks whom the token was issued for. The application that requested it counts only if `aud`
+    /// names no other API, which could otherwise replay the token here.
+    fn check_audience(&self, token: &UnverifiedJwt<'_>, audiences: Option<Vec<String>>) -> Result<(), String> {
+        let is_accepted = |values: &[String]| values.iter().any(|it| self.audiences.contains(it));
+        let is_keycloak =
+            |values: &[String]| !values.is_empty() && values.iter().all(|it| KEYCLOAK_AUDIENCES.contains(&&**it));
+        let client = |name| token.claim::<String>(name).map(|value| value.map(|it| (name, vec![it])));
+        let (name, values) = match audiences {
+            Some(values) if is_keycloak(&values) && !is_accepted(&values) => client("azp")?.unwrap_or(("aud", values)),
+            Some(values) => ("aud", values),
+            // Amazon Cognito's access tokens have `client_id`, and Clerk's have `azp`.
+            None if let Some(found) = client("client_id")? => found,
+            None => client("azp")?.ok_or("the token has no aud, client_id or azp claim")?,
+        };
+        match is_accepted(&values) {
+            true => Ok(()),
+            false => Err(format!("its {name} claim {:?} does not match token-audience", excerpt(&values.join(", ")))),
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
     use proptest::prelude::*;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -113,6 +134,41 @@ mod tests {
         for member in [r#""use":"enc""#, r#""key_ops":["deriveKey"]"#, r#""alg":"ECDH-ES""#] {
             assert_eq!(verify(&JWKS.replace("\"crv\"", &format!("{member},\"crv\"")), token), None);
         }
+    }
+
+    /// Returns whether the claims are accepted, in a token with headers that Dayfly does not use.
+    fn accepts(issuer: &str, mut claims: Value) -> bool {
+        (claims["sub"], claims["exp"]) = ("ann".into(), 1.into());
+        let header = json!({"alg": "RS256", "cty": "JWT", "x5t": "?", "x5t#S256": 5, "jku": [], "typ": 1});
+        let [header, claims] = [header, claims].map(|it| URL_SAFE_NO_PAD.encode(it.to_string()));
+        let provider = IdentityProvider::new(issuer, &["app".into()], &[], None).unwrap();
+        provider.claims(&UnverifiedJwt::parse(&format!("{header}.{claims}.AAAA")).unwrap()).is_ok()
+    }
+
+    #[test]
+    fn requesting_application_counts_only_without_another_audience() {
+        for (mut claims, expected) in [
+            (json!({"azp": "app"}), true),
+            (json!({"aud": "account", "azp": "app"}), true),
+            (json!({"aud": "app", "azp": "other"}), true),
+            (json!({}), false),
+            (json!({"azp": "other"}), false),
+            (json!({"aud": "account"}), false),
+            (json!({"aud": "account", "azp": "other"}), false),
+            (json!({"aud": ["account", "billing"], "azp": "app"}), false),
+            (json!({"aud": [], "azp": "app"}), false),
+            (json!({"client_id": "other", "azp": "app"}), false),
+        ] {
+            claims["iss"] = "issuer".into();
+            assert_eq!(accepts("issuer", claims.clone()), expected, "{claims}");
+        }
+    }
+
+    #[test]
+    fn only_google_has_two_issuer_spellings() {
+        let [long, short] = GOOGLE_ISSUERS;
+        let pairs = [(long, short), (short, long), ("https://id.example", "id.example"), ("issuer", short)];
+        assert_eq!(pairs.map(|(own, iss)| accepts(own, json!({"iss": iss, "aud": "app"}))), [true, true, false, false]);
     }
 
     #[test]
