@@ -28,7 +28,7 @@ def before_call(ctx, case, kwargs):
     if not case.meta.generation.mode.is_positive:
         return
     for name in list(case.headers):
-        if name.startswith("dayfly-") and name != "dayfly-retry":
+        if name.startswith("dayfly-") and name not in ("dayfly-fresh", "dayfly-retry"):
             case.headers[name] = CONTEXT_OF_AN_EMPTY_READ
         elif name == "idempotency-key":
             case.headers[name] = str(uuid.uuid4())

@@ -50,8 +50,8 @@ pub use crate::compat::{Gate, Pass};
 pub(crate) use export::ExportQuery;
 pub(crate) use export_line::ExportLine;
 pub use gate::{AuthGate, Authorized};
-pub(crate) use header::BrokerNeed;
 pub(crate) use header::if_none_match;
+pub(crate) use header::{BrokerNeed, Freshness};
 pub(crate) use import::ImportBatch;
 pub(crate) use missing_key::explain_missing_key;
 pub(crate) use page::{KeysPage, MembersPage, NamesPage, ValuesPage};
@@ -86,6 +86,8 @@ pub(crate) struct ApiCall {
     /// `dayfly-lease` header. The host sets the header when it retries the write.
     pub claim: Option<u64>,
     pub broker: BrokerNeed,
+    /// The `dayfly-fresh` header. With it, `claim` identifies the probes that the read waits for.
+    pub freshness: Option<Freshness>,
     /// The size of the largest value that the response may hold, if less than the store's size.
     pub response_max_bytes: Option<usize>,
     pub kind: CallKind,
@@ -177,11 +179,17 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
     let (after, after_read) = header::token(&request.headers, "dayfly-after")?.unzip();
     let (context, _) = header::token(&request.headers, "dayfly-context")?.unwrap_or_default();
     let observed = header::observed(&request.headers)?.map(Rc::new);
+    let freshness = header::freshness(&request.headers)?;
+    let is_read =
+        !matches!(kind, CallKind::Write { .. } | CallKind::Import(_) | CallKind::Snapshot | CallKind::Watch(_));
+    if freshness.is_some() && (!is_read || header::accepts_events(&request.headers)) {
+        return Err(RequestError::BadRequest("dayfly-fresh is for reads, and not for writes or watches".into()));
+    }
     let (idempotency_key, claim) = match kind {
         CallKind::Write { .. } => (header::idempotency_key(request)?, header::claim(&request.headers)),
         // An import derives its idempotency key from its lines.
         CallKind::Import(_) => (None, header::claim(&request.headers)),
-        _ => (None, None),
+        _ => (None, freshness.and_then(|_| header::claim(&request.headers))),
     };
     let broker = idempotency_key.as_ref().map(|_| header::broker_need(&request.headers)).unwrap_or_default();
     Ok(ApiCall {
@@ -193,6 +201,7 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
         scope: None,
         claim,
         broker,
+        freshness,
         response_max_bytes: header::response_max_bytes(&request.headers),
         kind,
     })
@@ -412,6 +421,7 @@ mod tests {
             context: SessionToken::default(),
             observed: None,
             claim: None,
+            freshness: None,
             broker: BrokerNeed::Required,
             response_max_bytes: None,
             idempotency_key: None,

@@ -101,8 +101,8 @@ pub enum RequestError {
     Insufficient(String),
     /// The replica cannot currently reserve enough of a bounded counter's value for the decrement.
     NoRights,
-    /// A bounded-counter decrement is still waiting for its lease, or a large deletion is in
-    /// progress. Holds the id with which the host retries the request.
+    /// A bounded-counter decrement is still waiting for its lease, or a fresh read for its probe,
+    /// or a large deletion is in progress. Holds the id with which the host retries the request.
     LeasePending(u64),
     /// No view has this name.
     NoSuchView,
@@ -141,6 +141,8 @@ pub enum RequestError {
     NotYet,
     /// The write has an idempotency key, and the replica is bootstrapping or has no broker.
     CutOff,
+    /// A fresh read could not establish in time that the replica has all acknowledged writes.
+    NotFresh,
     /// Too many writes are waiting for the broker.
     Busy,
     /// The store has reached its size limit.
@@ -185,7 +187,7 @@ impl RequestError {
             Self::WrongOperation(_) => (422, "wrong_operation"),
             Self::BadValue(_) => (422, "bad_value"),
             Self::KeyReused | Self::KeyOutdated => (422, "key_reused"),
-            Self::NotYet | Self::CutOff | Self::LeasePending(_) => (503, "not_yet"),
+            Self::NotYet | Self::CutOff | Self::NotFresh | Self::LeasePending(_) => (503, "not_yet"),
             Self::Busy => (503, "busy"),
             Self::NoRights => (503, "no_rights"),
             Self::StoreFull | Self::KeysFull => (507, "store_full"),
@@ -291,6 +293,9 @@ impl RequestError {
             Self::NotYet => "this replica may not have received writes that the request depends on, such as those \
                     in dayfly-after, or it is still starting, or the value has not reached `until`; retry on any \
                     replica, or send prefer: wait=SECONDS to wait"
+                .into(),
+            Self::NotFresh => "this replica cannot confirm that it has all acknowledged writes, because it is still \
+                starting or cannot reach the broker or the combiner; retry on any replica"
                 .into(),
             Self::CutOff => "this replica is still starting or cannot reach the broker, so it did not apply this \
                 attempt; retry on any replica, with the same idempotency-key"

@@ -2,8 +2,8 @@
 //!
 //! `node` holds the state that all features share. Each feature has a module that owns its state
 //! and borrows the node: `repair`, `combiner`, `expiry`, `idempotency`, `corrections`, `folding`,
-//! `views`, `triggers`, `leases`, `deletions`, `watches`, `tokens`, `sealing`, `resend` and
-//! `journal`.
+//! `views`, `triggers`, `leases`, `deletions`, `watches`, `tokens`, `sealing`, `resend`,
+//! `fresh_reads` and `journal`.
 //!
 //! [`Replica`] only routes events to the features, in the right order. Its methods are grouped by
 //! the kind of event: the lifecycle here, frames in `incoming`, timers in `deadlines`, HTTP in
@@ -17,6 +17,7 @@ mod deadlines;
 mod deletions;
 mod expiry;
 mod folding;
+mod fresh_reads;
 mod idempotency;
 mod import;
 mod incoming;
@@ -55,6 +56,7 @@ use deadlines::Deadline;
 use deletions::Deletions;
 use expiry::Collector;
 use folding::FoldScheduler;
+use fresh_reads::FreshReads;
 use idempotency::Idempotency;
 use journal::DeltaJournal;
 use leases::LeaseClaims;
@@ -118,6 +120,7 @@ pub struct Replica {
     views: ViewRegistry,
     triggers: TriggerRunner,
     claims: LeaseClaims,
+    fresh_reads: FreshReads,
     deletions: Deletions,
     watches: WatchRegistry,
     sealing: Sealing,
@@ -155,6 +158,7 @@ impl Replica {
             views: ViewRegistry::new(config.store_bytes),
             triggers: TriggerRunner::default(),
             claims: LeaseClaims::default(),
+            fresh_reads: FreshReads::default(),
             deletions: Deletions::default(),
             watches: WatchRegistry::default(),
             sealing: Sealing::default(),
@@ -293,6 +297,7 @@ impl Replica {
     /// Handles encoded frames received from the broker.
     pub fn receive(&mut self, bodies: &[Vec<u8>], turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
+        self.node.send_found_values(turn);
         for body in bodies {
             self.calls.messages += 1;
             if let Some(plain) = self.sealing.unseal_received(&mut self.node, body, turn)
@@ -399,6 +404,7 @@ impl Replica {
         self.journal = DeltaJournal::default();
         self.views = ViewRegistry::new(self.node.config.store_bytes);
         self.triggers.restart();
+        self.fresh_reads.restart();
         self.deletions = Deletions::default();
         // Discard the peers' deltas that were collected for a merged broadcast. They were never
         // acknowledged, so the broker redelivers them to the next replica that does the merging.
@@ -421,6 +427,7 @@ impl Replica {
             && self.corrections.is_idle()
             && !self.collector.is_waiting()
             && self.claims.is_empty()
+            && !self.fresh_reads.is_waiting()
             && self.deletions.is_empty()
             && !self.idempotency.holds_requests()
             && self.triggers.is_idle()
@@ -432,6 +439,7 @@ impl Replica {
     fn effects(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.corrections.plan(&mut self.node, &mut self.idempotency, turn);
         self.run_programs(turn);
+        self.combiner.respond_to_probes(&mut self.node, turn);
         if !self.node.broadcast.frames.is_empty() {
             self.node.outage.note_publish(turn.now);
         }

@@ -79,7 +79,7 @@ pub fn reads_data(method: &str, path: &str) -> bool {
 /// request. Header names must be in lower case.
 pub fn may_be_stale(method: &str, path: &str, headers: &[(String, String)]) -> bool {
     let waits = WaitOptions::of(method, headers.iter().map(|(name, value)| (&**name, &**value)));
-    reads_data(method, path) && path != "/v1/watch" && !waits.stream
+    reads_data(method, path) && path != "/v1/watch" && !waits.stream && !waits.is_fresh
 }
 
 /// Returns whether a `/v1/status` document shows a trigger that still has to run.

@@ -1,6 +1,6 @@
 //! Holds ("parks") requests that wait for a counter lease (`wit/leases.wit`), which is a replica's
-//! exclusive claim on the amount left in a bounded counter, or for a large deletion. The replica
-//! does not depend on a parked request, so it can be dropped at any time.
+//! exclusive claim on the amount left in a bounded counter, for a large deletion, or for the probe
+//! of a fresh read. The replica does not depend on a parked request, so it can be dropped any time.
 
 use std::collections::VecDeque;
 use std::time::Duration;

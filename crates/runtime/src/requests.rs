@@ -28,7 +28,7 @@ impl HostRuntime {
     pub fn request(&mut self, id: u32, caller: Caller, mut request: Request) -> Option<wit::Response> {
         forget_lease(&mut request.headers);
         let mut waits = WaitOptions::of(&request.method, pairs(&request.headers));
-        if caller == Caller::Trusted && !waits.stream && self.can_read_now(&request) {
+        if caller == Caller::Trusted && !waits.stream && !waits.is_fresh && self.can_read_now(&request) {
             let (response, after) = self.invoke(&request);
             // Otherwise the read is repeated below, which is harmless.
             if !self.has_new_effects && after.is_none() && !is_not_yet(response.status, &response.body) {

@@ -235,7 +235,7 @@ const HTTP_10_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(55)
 
 /// Parses the long-poll and streaming options from the request headers.
 fn wait_options_of(parts: &Parts) -> WaitOptions {
-    let names = ["accept", "prefer", "last-event-id"].into_iter();
+    let names = ["accept", "prefer", "last-event-id", "dayfly-fresh"].into_iter();
     let values = |name| parts.headers.get_all(name).iter().filter_map(move |value| Some((name, value.to_str().ok()?)));
     let headers = names.flat_map(values);
     let mut options = WaitOptions::of(parts.method.as_str(), headers);

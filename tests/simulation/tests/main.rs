@@ -8,6 +8,7 @@ mod costs;
 mod durability;
 mod features;
 mod folding;
+mod fresh_reads;
 mod log;
 mod membership;
 mod notice;

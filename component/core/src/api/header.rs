@@ -114,6 +114,23 @@ pub fn claim(headers: &Headers) -> Option<u64> {
     all(headers, LEASE).last()?.parse().ok()
 }
 
+/// What a fresh read does if the replica cannot confirm that it has all acknowledged writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freshness {
+    /// It fails.
+    Required,
+    /// It returns the local copy.
+    BestEffort,
+}
+
+pub fn freshness(headers: &Headers) -> Result<Option<Freshness>, RequestError> {
+    all(headers, "dayfly-fresh").try_fold(None, |earlier: Option<Freshness>, value| match value {
+        "true" => Ok(Some(Freshness::Required)),
+        "best-effort" => Ok(earlier.or(Some(Freshness::BestEffort))),
+        _ => Err(RequestError::BadRequest("dayfly-fresh must be true or best-effort; omit it for a local read".into())),
+    })
+}
+
 /// The `ETag` of a missing key, which lets a client wait for the key to be created.
 pub const ABSENT: &str = "\"absent\"";
 

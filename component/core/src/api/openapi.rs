@@ -72,7 +72,7 @@ fn describe(route: &ApiRoute, data_type: Option<DataType>, parameters: &Value) -
     if route.can_be_watched {
         responses["200"]["content"]["text/event-stream"] = json!({"schema": schema("Events")});
     }
-    for header in ["dayfly-replica", "dayfly-complete", "dayfly-context", "etag"] {
+    for header in ["dayfly-replica", "dayfly-complete", "dayfly-context", "dayfly-fresh", "etag"] {
         responses[if route.response.is_some() { "200" } else { "204" }]["headers"][header] =
             reference("headers", header);
     }

@@ -186,9 +186,9 @@ impl ApiResponse {
         self.headers.iter().find(|(name, _)| name == "etag").map(|(_, value)| &**value)
     }
 
-    /// Converts the response to `304 Not Modified`, keeping only the `ETag` header.
+    /// Converts the response to `304 Not Modified`, keeping only `etag` and `dayfly-fresh`.
     pub fn not_modified(mut self) -> Self {
-        self.headers.retain(|(name, _)| name == "etag");
+        self.headers.retain(|(name, _)| matches!(&**name, "etag" | "dayfly-fresh"));
         Self { status: 304, body: Vec::new(), ..self }
     }
 

@@ -39,7 +39,7 @@ pub struct ApiRoute {
     parse: fn(&Request, PathSegments<'_>) -> Result<CallKind, RequestError>,
 }
 
-const READ_HEADERS: &[&str] = &["dayfly-after", "if-none-match", "prefer"];
+const READ_HEADERS: &[&str] = &["dayfly-after", "dayfly-fresh", "if-none-match", "prefer"];
 const WRITE_HEADERS: &[&str] =
     &["dayfly-after", "dayfly-context", "dayfly-observed", "idempotency-key", "dayfly-retry", "prefer"];
 
@@ -215,7 +215,7 @@ pub static ROUTES: [ApiRoute; 23] = [
         id: "export_lines",
         summary: "Read one page of an export",
         query: &ExportQuery::QUERY,
-        headers: &["dayfly-after", "prefer"],
+        headers: &["dayfly-after", "dayfly-fresh", "prefer"],
         response: Some("ExportPage"),
         parse: |request, _| ExportQuery::parse(&request.query).map(CallKind::Export),
         ..STATUS

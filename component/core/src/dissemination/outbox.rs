@@ -177,6 +177,11 @@ impl Outbox {
         self.batch.as_ref().map_or(0, |batch| batch.wire_bytes)
     }
 
+    /// Returns whether the batch passes on entries of earlier writes.
+    pub fn batch_has_included(&self) -> bool {
+        self.batch.iter().flat_map(|batch| &batch.writes).any(|write| !write.included.is_empty())
+    }
+
     pub fn batch_dots(&self) -> Option<DotSet> {
         let batch = self.batch.as_ref()?;
         let mut dots = DotSet::default();

@@ -1,16 +1,27 @@
 //! The combiner role: joins the shares of many replicas and broadcasts them as one frame.
 
+use std::collections::BTreeMap;
+
 use super::node::Node;
+use super::node::barrier::PROBE_MS;
 use super::node::broadcast::CLOSING_HEARTBEAT_MS;
+use super::node::inbox_check::combiner_response;
 use super::node::members::FrameSender;
 use crate::dissemination::combining::{ReceivedShare, ShareBatch};
+use crate::effect::Route;
 use crate::time::{Timestamp, Turn};
 use crate::wire::chunk::Chunk;
 use crate::wire::frame::FrameBody;
 
+/// How long a probe may wait for the end of the interval.
+const PROBE_WAIT_MS: u64 = 250;
+const PROBES_MAX: usize = 4_096;
+
 #[derive(Default)]
 pub struct Combiner {
     batch: ShareBatch,
+    /// The sender and number of each probe that waits for a broadcast, by broker message.
+    probes: BTreeMap<u64, (String, u64)>,
 }
 
 impl Combiner {
@@ -23,6 +34,27 @@ impl Combiner {
     /// message must not be acknowledged before the broadcast.
     pub fn first_message(&self) -> Option<u64> {
         self.batch.first_message()
+    }
+
+    /// Queues the probe of a fresh read behind the shares that arrived before it.
+    pub fn take_probe(&mut self, node: &mut Node, message: u64, from: &str, number: u64, turn: &Turn<'_>) {
+        if self.due().is_some_and(|at| at.since_ms(turn.now) > PROBE_WAIT_MS) {
+            self.send_combined(node, turn);
+        }
+        if self.probes.len() < PROBES_MAX {
+            self.probes.insert(message, (from.to_owned(), number));
+        }
+    }
+
+    /// Responds to the probes whose earlier shares are now in every inbox.
+    pub fn respond_to_probes(&mut self, node: &mut Node, turn: &Turn<'_>) {
+        while let Some(probe) = self.probes.first_entry() {
+            if [self.batch.first_message(), node.outbox.first_message()].iter().flatten().any(|it| it < probe.key()) {
+                return;
+            }
+            let (sender, number) = probe.remove();
+            node.send(Route::One(sender), FrameBody::Probe(combiner_response(number)), Some(PROBE_MS), turn);
+        }
     }
 
     /// Adds a replica's share to the next merged broadcast and joins it into the local store. The

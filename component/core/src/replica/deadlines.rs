@@ -51,8 +51,8 @@ pub enum Deadline {
     Views,
     /// Request that a trigger's action be run, or time out a run that was assigned to this replica.
     Trigger,
-    /// Time out a client request that is on hold (for a bounded-counter reservation, or because its
-    /// rejection is delayed), or retry the check for missed frames.
+    /// Time out a client request that is on hold (for a bounded-counter reservation, for a fresh
+    /// read, or because its rejection is delayed), or retry the check for missed frames.
     Claim,
     /// Resend a probe.
     Probe,
@@ -172,6 +172,9 @@ impl Replica {
             self.node.check_inbox(turn);
         }
         self.collector.collect_expired(&mut self.node, turn);
+        if self.fresh_reads.is_waiting() {
+            self.fresh_reads.advance(&mut self.node, turn);
+        }
         if self.needs_barrier() {
             self.node.send_probe_if_due(turn);
         }
@@ -180,6 +183,7 @@ impl Replica {
     fn needs_inbox_check(&self) -> bool {
         !self.claims.is_empty()
             || self.idempotency.holds_requests()
+            || self.fresh_reads.is_waiting()
             || self.collector.is_waiting()
             || self.node.inbox_check.is_pending()
     }
@@ -215,7 +219,10 @@ impl Replica {
             Deadline::Views => (self.node.is_awake && self.views.are_behind()).then_some(now),
             Deadline::Trigger => self.triggers.due(&self.node, now),
             Deadline::Claim if self.node.is_awake && self.needs_inbox_check() => {
-                [self.claims.due(), self.idempotency.due(), self.node.inbox_check.due()].into_iter().flatten().min()
+                [self.claims.due(), self.idempotency.due(), self.fresh_reads.due(), self.node.inbox_check.due()]
+                    .into_iter()
+                    .flatten()
+                    .min()
             }
             Deadline::Probe if self.node.is_awake && self.needs_barrier() => self.node.barrier.due(),
             Deadline::Claim | Deadline::Probe => None,

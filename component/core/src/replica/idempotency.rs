@@ -188,7 +188,6 @@ pub fn repeat_attempt(
         dots.sort_unstable();
         dots.dedup();
         let found = found_values::find(&node.store, operations, |dot| dots.binary_search(&dot).is_ok());
-        // Those values can be much larger than the request.
         if !found.is_empty() && node.outbox.is_busy() {
             return Err(RequestError::Busy);
         }

@@ -2,6 +2,7 @@
 
 use super::Replica;
 use super::node::barrier::PROBE_MS;
+use super::node::inbox_check::combiner_probe;
 use super::node::members::{DigestFreshness, FrameSender};
 use super::repair::compare;
 use crate::effect::Route;
@@ -41,6 +42,9 @@ impl Replica {
         let Frame { era: _, sender, complete, root, log, body } = frame;
         self.node.log.merge(log);
         let from = FrameSender { record: &sender, complete, root, bytes };
+        if matches!(body, FrameBody::Share(_) | FrameBody::Combined(_)) {
+            self.fresh_reads.note_combining(turn.now);
+        }
         match body {
             FrameBody::Heartbeat => self.handle_heartbeat(from, turn),
             FrameBody::Wake => self.handle_wake(from, turn),
@@ -103,7 +107,14 @@ impl Replica {
     }
 
     fn handle_probe(&mut self, from: FrameSender<'_>, number: u64, turn: &mut Turn<'_>) {
-        if !self.node.is_own(from) {
+        if self.fresh_reads.take_response(number, turn.now) {
+            return;
+        }
+        // The probes of an inbox have random numbers, and may be from an earlier incarnation.
+        let is_from_peer = from.name() != self.node.name;
+        if self.fresh_reads.has_sent(number) || (is_from_peer && number == combiner_probe(number)) {
+            self.combiner.take_probe(&mut self.node, self.calls.messages, from.name(), number, turn);
+        } else if !self.node.is_own(from) {
             self.handle_peer_probe(from, number, turn);
         } else if self.node.barrier.receive(number, turn.now) {
             self.node.inbox_check.reset_count();

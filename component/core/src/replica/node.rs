@@ -5,7 +5,7 @@ pub mod barrier;
 pub mod broadcast;
 mod former_totals;
 pub mod found_values;
-mod inbox_check;
+pub mod inbox_check;
 mod join;
 pub mod members;
 mod old_checkpoint;

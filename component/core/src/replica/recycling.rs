@@ -104,6 +104,8 @@ impl Replica {
         let mut head = ByteReader::new(head);
         self.node.name = head.text()?.to_owned();
         self.node.incarnation = head.number()?;
+        // The earlier instance may have had any of its entries from a repair.
+        self.node.fetched_at = Some(turn.now);
         self.node.writer.clock = Clock::after(Stamp(head.number()?));
         if head.flag()? {
             let id = WriterId(head.wide()?);

@@ -2,8 +2,8 @@
 
 use super::{Replica, idempotency, tokens, triggers, views};
 use crate::api::{
-    ApiCall, ApiResponse, CallKind, RESPONSE_MAX_BYTES, ReadExtent, ReadOptions, ReadSelection, explain_missing_key,
-    openapi,
+    ApiCall, ApiResponse, CallKind, Freshness, RESPONSE_MAX_BYTES, ReadExtent, ReadOptions, ReadSelection,
+    explain_missing_key, openapi,
 };
 use crate::effect::{FrameId, Route};
 use crate::error::{DELETING, RequestError};
@@ -19,6 +19,16 @@ impl Replica {
         call: ApiCall,
         turn: &mut Turn<'_>,
     ) -> Result<(ApiResponse, Option<FrameId>), RequestError> {
+        if let Some(freshness) = call.freshness {
+            let is_fresh = self.fresh_reads.admit(&mut self.node, freshness, call.claim, turn.now)?;
+            let result = self.handle_call(ApiCall { freshness: None, claim: None, ..call }, turn);
+            let mut response = result.map_or_else(|error| ApiResponse::error(&error), |(response, _)| response);
+            if response.is_backfilling && freshness == Freshness::Required {
+                return Err(RequestError::NotYet);
+            }
+            response.headers.push(("dayfly-fresh".into(), (is_fresh && !response.is_backfilling).to_string()));
+            return Ok((response, None));
+        }
         let mut claim = call.claim;
         let result = self.execute_call(call, &mut claim, turn);
         if let Some(number) =

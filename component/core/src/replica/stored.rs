@@ -37,6 +37,7 @@ impl Replica {
     /// Decrypts a checkpoint part and joins it into the store.
     pub fn load(&mut self, chunk: &[u8], turn: &mut Turn<'_>) -> Result<Effects, CodecError> {
         self.begin(turn);
+        self.node.send_found_values(turn);
         let chunk = self
             .sealing
             .unseal_stored(&mut self.node, chunk, &[SealDestination::Storage])
@@ -53,6 +54,7 @@ impl Replica {
     /// Joins messages from the broker log. `end` is true if they are the last ones.
     pub fn replay(&mut self, bodies: &[Vec<u8>], end: bool, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
+        self.node.send_found_values(turn);
         let before = self.node.store.root();
         for body in bodies {
             self.node.log.note_replayed(body.len());

@@ -40,6 +40,8 @@ pub struct WaitOptions {
     pub stream: bool,
     /// The long-poll timeout from `prefer: wait`, or `None` to respond immediately.
     pub timeout: Option<Duration>,
+    /// Whether the request is a fresh read. The replica holds it, so it is never a long poll.
+    pub is_fresh: bool,
     /// The id of the last event that the client received, from `last-event-id`.
     pub last_event: Option<String>,
     /// The time until the client's access token expires, which also ends a stream.
@@ -55,10 +57,11 @@ impl WaitOptions {
                 "accept" => waits.stream |= method == "GET" && value.contains(TYPE),
                 "last-event-id" => waits.last_event = Some(value.trim().to_owned()),
                 "prefer" => waits.timeout = waits.timeout.or(timeout(value)),
+                "dayfly-fresh" => waits.is_fresh = true,
                 _ => {}
             }
         }
-        waits
+        Self { timeout: waits.timeout.filter(|_| !waits.is_fresh), ..waits }
     }
 
     /// Returns whether the response for this path is an event stream. `/v1/status` is never
@@ -177,6 +180,7 @@ mod tests {
             WaitOptions {
                 stream: true,
                 timeout: Some(Duration::from_secs(7)),
+                is_fresh: false,
                 last_event: Some("a1".into()),
                 valid_for: None
             }

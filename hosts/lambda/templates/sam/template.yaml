@@ -244,6 +244,7 @@ Resources:
               - dayfly-after
               - dayfly-authorization
               - dayfly-context
+              - dayfly-fresh
               - dayfly-observed
               - dayfly-retry
               - idempotency-key
@@ -254,7 +255,7 @@ Resources:
               - x-amz-date
               - x-amz-security-token
             # Without these, a page cannot read session tokens or recognize incomplete responses.
-            ExposeHeaders: [dayfly-complete, dayfly-context, dayfly-replica, etag, retry-after]
+            ExposeHeaders: [dayfly-complete, dayfly-context, dayfly-fresh, dayfly-replica, etag, retry-after]
             MaxAge: 7200
           - !Ref AWS::NoValue
 

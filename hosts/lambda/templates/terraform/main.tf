@@ -115,6 +115,7 @@ resource "aws_lambda_function_url" "replica" {
         "dayfly-after",
         "dayfly-authorization",
         "dayfly-context",
+        "dayfly-fresh",
         "dayfly-observed",
         "dayfly-retry",
         "idempotency-key",
@@ -126,7 +127,7 @@ resource "aws_lambda_function_url" "replica" {
         "x-amz-security-token",
       ]
       # Without these, a page cannot read session tokens or recognize incomplete responses.
-      expose_headers = ["dayfly-complete", "dayfly-context", "dayfly-replica", "etag", "retry-after"]
+      expose_headers = ["dayfly-complete", "dayfly-context", "dayfly-fresh", "dayfly-replica", "etag", "retry-after"]
       max_age        = 7200
     }
   }

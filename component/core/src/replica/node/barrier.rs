@@ -49,6 +49,11 @@ impl Barrier {
         self.probe = Some((number, now));
     }
 
+    /// Returns whether `number` is that of the probe in flight.
+    pub fn awaits(&self, number: u64) -> bool {
+        self.probe.is_some_and(|(awaited, _)| awaited == number)
+    }
+
     /// Handles the arrival of a probe. Returns whether it is the latest probe and arrived in time.
     pub fn receive(&mut self, number: u64, now: Timestamp) -> bool {
         let is_awaited = take_if_awaited(&mut self.probe, number, now);

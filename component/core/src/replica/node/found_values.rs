@@ -22,7 +22,8 @@ pub struct FoundValue {
     wire_bytes: usize,
 }
 
-/// Returns the items that `operations` set and that have values, none of which `is_own`.
+/// Returns the items that `operations` set and that have a value other than those that `is_own`
+/// accepts.
 pub fn find(
     store: &Store,
     operations: &[(String, DataType, Operation)],
@@ -36,8 +37,8 @@ pub fn find(
         PART_BYTES + INTERVAL_BYTES + entry_wire_bytes(Some(store.cell_of(*it)), store.payload(*it).len())
     };
     let found = items.iter().map(|item| store.entries_of_item(item)).filter(|entries| {
-        let mut values = entries.iter().filter(|it| store.cell_of(**it).leaf != DataType::Expiry).peekable();
-        values.peek().is_some() && !values.any(|it| is_own(store.dot(*it)))
+        let mut values = entries.iter().filter(|it| store.cell_of(**it).leaf != DataType::Expiry);
+        !values.all(|it| is_own(store.dot(*it)))
     });
     let describe = |entries: Vec<EntryRef>| FoundValue {
         wire_bytes: entries.iter().map(wire_bytes).sum(),
@@ -64,9 +65,21 @@ pub fn include(
 }
 
 impl Node {
-    /// Adds `values` to the write batch. Each stays in one frame if it fits.
+    /// Sends the write batch if it passes values on. Must precede a join, which could replace them:
+    /// the frame would then show their removal without the new values.
+    pub fn send_found_values(&mut self, turn: &Turn<'_>) {
+        if self.outbox.batch_has_included() {
+            self.flush_all(turn);
+        }
+    }
+
+    /// Adds `values` to the write batch. Each stays in one frame if it fits. They can be much
+    /// larger than the request, so this stops when the outbox is full.
     pub fn pass_on(&mut self, values: &[FoundValue], turn: &mut Turn<'_>) {
         for FoundValue { dots, wire_bytes } in values {
+            if self.outbox.is_busy() {
+                return;
+            }
             let fits = *wire_bytes <= self.config.frame_bytes as usize;
             dots.chunks(if fits { dots.len() } else { 1 }).for_each(|dots| self.pass_on_dots(dots, turn));
         }

@@ -31,6 +31,17 @@ const PEERS_MAX: usize = 8;
 const IS_RESPONSE: u64 = 1;
 const IS_VERIFIED: u64 = 2;
 
+/// Returns the number of a probe to the combiner, with flags that no digest request has.
+pub fn combiner_probe(random: u64) -> u64 {
+    random & !IS_RESPONSE | IS_VERIFIED
+}
+
+/// Returns the combiner's response to a probe. An older version, which does not wait for its
+/// broadcast, responds with another number.
+pub fn combiner_response(probe: u64) -> u64 {
+    !probe
+}
+
 #[derive(Debug)]
 pub struct InboxCheck {
     state: InboxCheckState,

@@ -130,10 +130,10 @@ impl Node {
         }
         let writer = self.own_writer(turn);
         let (made, (changed, found)) = self.transact(writer, observed, run, turn)?;
-        let mut after = made.map(|made| self.outbox.add(PendingWrite { idempotency_key, ..made }));
+        let after = made.map(|made| self.outbox.add(PendingWrite { idempotency_key, ..made }));
         if !found.is_empty() {
             self.pass_on(&found, turn);
-            after = self.outbox.last_with_writes();
+            self.flush_all(turn);
         }
         Ok(AppliedWrite { after, changed })
     }

@@ -1,0 +1,139 @@
+//! Holds a fresh read until this replica has every write that was acknowledged before it.
+//!
+//! Such a write is in this replica's inbox, or in the combiner's queue. A probe through each of
+//! them shows that they have been read, and the inbox check shows that no frame was missed. The
+//! reads that wait for the same probes form a *round*. The host repeats them with the round's id.
+
+use std::collections::BTreeMap;
+
+use super::node::Node;
+use super::node::barrier::{Barrier, BarrierMark, PROBE_MS};
+use super::node::inbox_check::{combiner_probe, combiner_response};
+use crate::api::Freshness;
+use crate::effect::Route;
+use crate::error::RequestError;
+use crate::time::{Timestamp, Turn};
+use crate::wire::frame::FrameBody;
+
+/// How long a round may take. It allows for one lost probe.
+const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
+/// Once a round has taken this long, best-effort reads are served from the local copy.
+const BEST_EFFORT_MS: u64 = 750;
+const ROUNDS_MAX: usize = 1_024;
+
+struct Round {
+    began: Timestamp,
+    inbox: BarrierMark,
+    /// Set once the inbox has been read, if a peer may have used the combiner.
+    combiner: Option<BarrierMark>,
+}
+
+#[derive(Default)]
+pub struct FreshReads {
+    /// The unfinished rounds, by id.
+    rounds: BTreeMap<u64, Round>,
+    last_id: u64,
+    /// The id of the latest finished round, which finishes the earlier ones too.
+    finished: u64,
+    combiner: Barrier,
+    /// When a share or a frame of the combiner last arrived.
+    combined_at: Option<Timestamp>,
+}
+
+impl FreshReads {
+    pub fn is_waiting(&self) -> bool {
+        !self.rounds.is_empty()
+    }
+
+    /// Returns when a round times out or the probe through the combiner has to be repeated.
+    pub fn due(&self) -> Option<Timestamp> {
+        let timeout = self.rounds.values().next()?.began.plus_ms(TIMEOUT_MS);
+        Some(self.combiner.due().map_or(timeout, |at| at.min(timeout)))
+    }
+
+    /// Fails the waiting reads, because the replica has discarded its state.
+    pub fn restart(&mut self) {
+        *self = Self { last_id: self.last_id, combined_at: self.combined_at, ..Self::default() };
+    }
+
+    pub fn note_combining(&mut self, now: Timestamp) {
+        self.combined_at = Some(now);
+    }
+
+    /// Returns whether `number` is that of this replica's probe to the combiner.
+    pub fn has_sent(&self, number: u64) -> bool {
+        self.combiner.awaits(combiner_response(number))
+    }
+
+    /// Handles a probe, and returns whether it is the combiner's response.
+    pub fn take_response(&mut self, number: u64, now: Timestamp) -> bool {
+        self.combiner.receive(number, now)
+    }
+
+    /// Returns whether a read that is served now is fresh, or an error if it must not be served.
+    /// `round` is the id with which the host repeats the read.
+    pub fn admit(
+        &mut self,
+        node: &mut Node,
+        freshness: Freshness,
+        round: Option<u64>,
+        now: Timestamp,
+    ) -> Result<bool, RequestError> {
+        let give_up = || if freshness == Freshness::BestEffort { Ok(false) } else { Err(RequestError::NotFresh) };
+        // In an overlay, an acknowledged write may still be several hops away.
+        if node.overlay.is_some() {
+            return give_up();
+        }
+        let id = round.unwrap_or_else(|| self.join_round(node, now));
+        if id <= self.finished {
+            return Ok(true);
+        }
+        let is_slow = self.rounds.values().next().is_some_and(|it| now.since_ms(it.began) >= BEST_EFFORT_MS);
+        let is_outage = is_slow || node.outage.is_active();
+        if !self.rounds.contains_key(&id) || (is_outage && freshness == Freshness::BestEffort) {
+            return give_up();
+        }
+        Err(RequestError::LeasePending(id))
+    }
+
+    fn join_round(&mut self, node: &mut Node, now: Timestamp) -> u64 {
+        self.expire(now);
+        let inbox = node.barrier.mark();
+        if self.rounds.get(&self.last_id).is_none_or(|last| last.inbox != inbox) {
+            self.last_id += 1;
+            if self.rounds.len() < ROUNDS_MAX {
+                self.rounds.insert(self.last_id, Round { began: now, inbox, combiner: None });
+            }
+        }
+        self.last_id
+    }
+
+    fn expire(&mut self, now: Timestamp) {
+        self.rounds.retain(|_, round| now.0.abs_diff(round.began.0) < TIMEOUT_MS);
+    }
+
+    /// Finishes the rounds whose probes have returned, and sends the probe through the combiner.
+    pub fn advance(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
+        self.expire(turn.now);
+        // A peer uses the combiner while it sees many awake members. They may have frozen or left
+        // since then, so every member counts.
+        let may_combine = node.members.len() > node.config.combine_above as usize
+            || node.lacks_member_list(turn.now)
+            || self.combined_at.is_some_and(|at| turn.now.since_ms(at) < node.config.retention_ms);
+        let has_missed_nothing = node.can_decide() && node.inbox_check.is_verified();
+        for (id, round) in self.rounds.iter_mut().take_while(|(_, it)| node.barrier.has_passed(it.inbox)) {
+            if may_combine && round.combiner.is_none() {
+                round.combiner = Some(self.combiner.mark());
+            }
+            if has_missed_nothing && round.combiner.is_none_or(|mark| self.combiner.has_passed(mark)) {
+                self.finished = *id;
+            }
+        }
+        self.rounds.retain(|id, _| *id > self.finished);
+        if self.is_waiting() && self.combiner.is_due(turn.now) {
+            let number = combiner_probe((turn.chance)());
+            node.send(Route::Combiner, FrameBody::Probe(number), Some(PROBE_MS), turn);
+            self.combiner.note_sent(combiner_response(number), turn.now);
+        }
+    }
+}
