@@ -3,6 +3,8 @@
 pub mod confirm;
 mod error;
 pub mod origin;
+#[cfg(feature = "blocking-credentials")]
+pub mod outbound;
 pub mod wait;
 pub mod wake;
 

@@ -20,7 +20,9 @@ pub fn fetch(source: &JwksSource) -> Result<String, String> {
         JwksSource::Inline(json) => Ok(json.clone()),
         JwksSource::File(path) => read(File::open(path).map_err(|error| format!("cannot open the file: {error}"))?),
         JwksSource::Url(uri) => {
-            let request = agent(uri, Duration::from_millis(FETCH_TIMEOUT_MS)).get(uri);
+            let request = agent(uri, Duration::from_millis(FETCH_TIMEOUT_MS))
+                .map_err(|_| "ca-file is not a readable PEM file")?
+                .get(uri);
             let response = request.call().map_err(|error| match error {
                 ureq::Error::Timeout(_) => format!("no response within {} s", FETCH_TIMEOUT_MS / 1_000),
                 ureq::Error::BadUri(_) => "the URL is malformed".to_owned(),

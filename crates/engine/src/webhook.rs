@@ -1,10 +1,10 @@
 //! A blocking HTTP client for the webhook calls of triggers (`wit/calls.wit`).
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::{Call, CallReply, Calls};
 use dayfly_common::aws::{Credentials, sign_for_lambda};
+use dayfly_common::http::outbound;
 use ureq::Agent;
 use ureq::http::Uri;
 use ureq::http::request::Builder;
@@ -43,7 +43,7 @@ fn send(call: &Call, uri: &Uri) -> Result<CallReply, String> {
         request = sign_for_lambda(request, &call.body, region, &Credentials::find()?);
     }
     let request = request.body(&call.body[..]).map_err(|_| MALFORMED)?;
-    let response = agent(uri, CALL_MAX).run(request).map_err(|error| match error {
+    let response = agent(uri, CALL_MAX)?.run(request).map_err(|error| match error {
         ureq::Error::Timeout(_) => format!("no response within {} s", CALL_MAX.as_secs()),
         // Replace these messages, because they may quote a URL that contains secrets.
         ureq::Error::BadUri(_) | ureq::Error::Http(_) => MALFORMED.to_owned(),
@@ -55,15 +55,12 @@ fn send(call: &Call, uri: &Uri) -> Result<CallReply, String> {
 
 /// Creates a client for a single call. Calls are rare, and a pooled connection would not survive a
 /// freeze.
-pub(crate) fn agent(uri: &Uri, timeout: Duration) -> Agent {
+pub(crate) fn agent(uri: &Uri, timeout: Duration) -> Result<Agent, String> {
     let config = Agent::config_builder()
         .http_status_as_error(false)
         .max_redirects(0)
         .max_response_header_size(HEAD_BYTES_MAX)
         .timeout_global(Some(timeout))
         .user_agent("dayfly");
-    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-    let is_local = host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
-    // Bypass the environment's proxy for loopback hosts only, as the object store client does.
-    if is_local { config.proxy(None) } else { config }.build().into()
+    Ok(config.proxy(outbound::proxy_for(uri)).tls_config(outbound::tls(None)?).build().into())
 }

@@ -65,6 +65,7 @@ pub enum Linger {
 impl LambdaSettings {
     pub fn read(get: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
         let values = values(get)?;
+        dayfly_common::http::outbound::trust_ca_file(&values);
         let settings = ReplicaSettings::new(&values)?;
         let config = Config {
             host: LAMBDA.to_owned(),

@@ -1,12 +1,14 @@
-//! `dayfly doctor`: checks that a RabbitMQ broker can run a cluster, and suggests a fix for each
+//! `dayfly doctor`: checks the configured broker, storage and keys, and suggests a fix for each
 //! problem.
 
 use std::io::{self, Write};
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Args;
 use dayfly_cli::{TextTable, text};
-use dayfly_common::settings::ProviderSettings;
+use dayfly_common::http::outbound;
+use dayfly_common::settings::{ProviderSettings, SettingValues, table};
 use dayfly_engine::amqp::{self, BrokerNode, DeliveryLimit, FiniteLimits, Flaw, Found, Inspection, Permission};
 use dayfly_engine::{AmqpConfig, BrokerError};
 use serde_json::json;
@@ -15,6 +17,8 @@ use crate::replica;
 use crate::settings::{Doctor, SettingsArgs, masked};
 
 const HELP: &str = "\
+Checks whatever is configured: the broker, the directory or bucket, certificates and keys.
+
 Inspects the broker and tests the operations that replicas need, using a temporary queue and exchange
 (and a temporary stream with --broker-log). It does not change the cluster's queues or data.
 
@@ -34,7 +38,7 @@ advice is null if no action is needed.
 
 Exit codes: 0 no check failed, 1 a check failed, 2 usage error";
 
-/// Check that a RabbitMQ broker is set up for Dayfly, and suggest fixes
+/// Check the configured broker, storage and keys, and suggest fixes
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct DoctorArgs {
@@ -99,18 +103,22 @@ const BACKLOG_WARNING: u32 = 1_000;
 
 pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let values = crate::settings::load(&args.given)?;
-    let config = replica::with_queue_settings(&values, replica::require_amqp(&values)?);
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let mut checks = match runtime.block_on(amqp::inspect_with_inboxes(&config, &args.inbox)) {
-        Ok((inspection, limits)) => {
-            let mut checks = vec![ok(format!("connected to {} ({})", masked(&config.url), inspection.product))];
-            checks.extend(examine(&inspection, &limits, &config));
-            checks.extend(broker_nodes(&runtime.block_on(amqp::inspect_nodes(&config))?));
-            checks.push(federation(runtime.block_on(amqp::is_federated(&config))));
-            checks
-        }
-        Err(error) => vec![connection_failure(&config, &error)],
+    let mut checks = match replica::amqp(&values) {
+        None if args.inbox.is_empty() => vec![warn(
+            "no broker is configured, so only `dayfly up` can run".to_owned(),
+            "set --broker to connect several processes",
+        )],
+        _ => check_broker(&replica::with_queue_settings(&values, replica::require_amqp(&values)?), &args.inbox)?,
     };
+    checks.extend(values.text_given(&table::DATA).map(|data| check_storage(&values, data)));
+    checks.extend(values.is_given(&table::CA_FILE).then(|| match outbound::tls(None) {
+        Ok(_) => ok("ca-file has certificates".to_owned()),
+        Err(reason) => fail(reason, "pass a PEM file of certificate authorities"),
+    }));
+    // Loading the settings has parsed these keys.
+    for (setting, name) in [(&table::TOKEN_KEYS, "token-keys"), (&table::CLUSTER_KEYS, "cluster-keys")] {
+        checks.extend(values.is_given(setting).then(|| ok(format!("{name} is valid"))));
+    }
     checks.extend(
         replica::unauthenticated_warning(&values).map(|what| warn(what, "create a key with `dayfly token key`")),
     );
@@ -118,6 +126,38 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let healthy = checks.iter().all(|check| check.status != CheckStatus::Fail);
     print(&checks, healthy, args.json)?;
     Ok(if healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn check_broker(config: &AmqpConfig, inboxes: &[String]) -> anyhow::Result<Vec<Check>> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    Ok(match runtime.block_on(amqp::inspect_with_inboxes(config, inboxes)) {
+        Ok((inspection, limits)) => {
+            let mut checks = vec![ok(format!("connected to {} ({})", masked(&config.url), inspection.product))];
+            checks.extend(examine(&inspection, &limits, config));
+            checks.extend(broker_nodes(&runtime.block_on(amqp::inspect_nodes(config))?));
+            checks.push(federation(runtime.block_on(amqp::is_federated(config))));
+            checks
+        }
+        Err(error) => vec![connection_failure(config, &error)],
+    })
+}
+
+fn check_storage(values: &SettingValues, data: &str) -> Check {
+    let (outcome, advice) = match replica::directory(values) {
+        Some(directory) => (try_writing(Path::new(directory)), "choose a directory that this user can write to"),
+        None => (replica::bucket(values).map(drop), "check the bucket's name, the credentials and their rights"),
+    };
+    match outcome {
+        Ok(()) => ok(format!("data can be stored in {data}")),
+        Err(error) => fail(format!("data cannot be stored in {}: {error:#}", masked(data)), advice),
+    }
+}
+
+/// Writes a temporary file in `directory`, or in the ancestor in which a replica would create it.
+fn try_writing(directory: &Path) -> anyhow::Result<()> {
+    let existing = directory.ancestors().find(|it| it.exists()).unwrap_or(Path::new("."));
+    let mut file = tempfile::tempfile_in(existing)?;
+    Ok(file.write_all(b"dayfly").and_then(|()| file.sync_all())?)
 }
 
 fn check_jwks(provider: &ProviderSettings) -> Check {

@@ -4,13 +4,14 @@
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use dayfly_cli as commands;
 use dayfly_embed::COMPONENT;
 use dayfly_experiments::ExperimentArgs;
 
 mod doctor;
 mod errors;
+mod help;
 mod logging;
 mod manual;
 mod node;
@@ -67,11 +68,8 @@ Exit codes:
 
 /// Dayfly is a replicated CRDT database whose replicas can run in short-lived serverless functions.
 ///
-/// `up` runs a cluster in one process, and `node` runs one replica of a cluster connected by
-/// RabbitMQ. `keep` keeps serverless replicas awake. `doctor` and `purge` maintain the broker, and
-/// `config` shows the settings. Commands such as `get`, `update` and `watch` are HTTP clients for
-/// any Dayfly cluster, by default the local one that `up` runs. docs/reference/http-api.md
-/// describes the HTTP API.
+/// Commands such as `get`, `update` and `watch` are HTTP clients for any Dayfly cluster, by default
+/// the local one that `up` runs. docs/reference/http-api.md describes the HTTP API.
 #[derive(Debug, Parser)]
 #[command(name = "dayfly", version, after_help = AFTER_HELP, arg_required_else_help = true)]
 struct DayflyCli {
@@ -151,7 +149,8 @@ fn run(command: DayflyCommand) -> anyhow::Result<ExitCode> {
 }
 
 fn main() -> ExitCode {
-    match DayflyCli::try_parse() {
+    let matches = help::with_groups(DayflyCli::command()).try_get_matches();
+    match matches.and_then(|matches| DayflyCli::from_arg_matches(&matches)) {
         Ok(cli) => run(cli.command).unwrap_or_else(|error| errors::report(&error)),
         Err(error) => errors::report_arguments(&error),
     }

@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use dayfly_cli::{Failure, parse_url, percent_decoded, text};
+use dayfly_common::http::outbound;
 use dayfly_engine::AmqpConfig;
 use dayfly_engine::amqp::{self, Found};
 use serde_json::{Value, json};
@@ -182,6 +183,8 @@ impl Management {
         let agent: ureq::Agent = ureq::Agent::config_builder()
             .timeout_global(Some(MANAGEMENT_MAX))
             .http_status_as_error(false)
+            .proxy(url.parse().ok().and_then(|uri| outbound::proxy_for(&uri)))
+            .tls_config(outbound::tls(None).map_err(Failure::Usage)?)
             .build()
             .into();
         let response = agent.get(&url).header("authorization", &self.authorization).call();

@@ -150,10 +150,19 @@ fn replace_file(
         return write(&mut File::create(path).map_err(unwritable)?);
     }
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let (mut file, temporary) = file::create_temporary(&path).map_err(unwritable)?;
-    let outcome = write_with_restarts(&mut file, write).and_then(|summary| {
-        let saved = file.sync_all().and_then(|()| fs::rename(&temporary, &path));
-        saved.map(|()| summary).with_context(|| format!("cannot write {}", path.display()))
-    });
-    outcome.inspect_err(|_| drop(fs::remove_file(&temporary)))
+    // A file without a name disappears however the process ends.
+    let (mut unnamed, name) = file::create_temporary(&path).map_err(unwritable)?;
+    fs::remove_file(name).map_err(unwritable)?;
+    let summary = write_with_restarts(&mut unnamed, write)?;
+    // Only a local copy remains, which a signal must not interrupt.
+    let _ = ctrlc::set_handler(|| {});
+    copy_into_place(&mut unnamed, &path).with_context(|| format!("cannot write {}", path.display()))?;
+    Ok(summary)
+}
+
+fn copy_into_place(source: &mut File, path: &Path) -> io::Result<()> {
+    source.rewind()?;
+    let (mut file, temporary) = file::create_temporary(path)?;
+    let saved = io::copy(source, &mut file).and_then(|_| file.sync_all()).and_then(|()| fs::rename(&temporary, path));
+    saved.inspect_err(|_| drop(fs::remove_file(&temporary)))
 }

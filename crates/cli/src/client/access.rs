@@ -1,16 +1,16 @@
 //! Authentication and TLS options for requests to a deployment: access token, extra headers, AWS
 //! request signing and trusted certificates.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use dayfly_amqp::Secret;
 use dayfly_common::aws::Credentials;
 use dayfly_common::aws::sign_for_lambda;
+use dayfly_common::http::outbound;
 use ureq::http::request::Builder;
 use ureq::http::{HeaderName, HeaderValue, Request, Uri};
-use ureq::tls::{PemItem, RootCerts, TlsConfig, TlsProvider, parse_pem};
+use ureq::tls::TlsConfig;
 
 use super::Failure;
 
@@ -54,8 +54,7 @@ impl AccessArgs {
             let name = if authorization_in_use { "dayfly-authorization" } else { "authorization" };
             headers.push(header(&format!("{name}: Bearer {token}")).map_err(usage_error("--token"))?);
         }
-        let roots = self.ca_file.as_deref().map_or(Ok(RootCerts::WebPki), roots).map_err(usage_error("--ca-file"))?;
-        let tls = TlsConfig::builder().provider(TlsProvider::Rustls).root_certs(roots).build();
+        let tls = outbound::tls(self.ca_file.as_deref()).map_err(usage_error("--ca-file"))?;
         let access = Access { headers, aws_iam: self.aws_iam.clone(), tls };
         if self.aws_iam.is_some() {
             for url in urls {
@@ -102,22 +101,6 @@ fn header(line: &str) -> Result<(HeaderName, HeaderValue), String> {
     };
     value.set_sensitive(true);
     Ok((name, value))
-}
-
-fn roots(file: &Path) -> Result<RootCerts, String> {
-    let unreadable = |why: &dyn std::fmt::Display| format!("{}: {why}", file.display());
-    let text = fs::read_to_string(file).map_err(|error| unreadable(&error))?;
-    let mut certificates = Vec::new();
-    for item in parse_pem(strip_bom_and_whitespace(&text).as_bytes()) {
-        if let PemItem::Certificate(certificate) = item.map_err(|error| unreadable(&error))? {
-            certificates.push(certificate);
-        }
-    }
-    if certificates.is_empty() {
-        Err(unreadable(&"the file contains no certificate in PEM format"))
-    } else {
-        Ok(certificates.into())
-    }
 }
 
 fn region_of(function_url: &Uri) -> Option<String> {

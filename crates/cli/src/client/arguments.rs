@@ -36,6 +36,10 @@ pub struct RequestArgs {
     #[arg(long, value_name = "TOKEN", value_parser = token)]
     pub after: Option<String>,
 
+    /// Make each read return every write that was acknowledged anywhere before it
+    #[arg(long)]
+    pub fresh: bool,
+
     #[command(flatten)]
     pub cluster: ClusterArgs,
 }

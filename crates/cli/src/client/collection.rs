@@ -129,7 +129,7 @@ pub struct CollectionOutputArgs {
     json: bool,
 
     /// Print the response as one line of JSON, and again whenever it changes
-    #[arg(long, conflicts_with = "after")]
+    #[arg(long, conflicts_with_all = ["after", "fresh"])]
     watch: bool,
 
     /// With --watch, exit after printing this many lines
@@ -155,7 +155,7 @@ pub fn run(command: &CollectionCommand) -> anyhow::Result<()> {
     if output.watch {
         return watch::follow(&target, &FollowArgs::json(output.count, output.ask.cluster.clone()));
     }
-    let response = ClusterClient::new(&output.ask.cluster)?.read(&target, output.ask.after.as_deref())?;
+    let response = ClusterClient::for_reads(&output.ask)?.read(&target, output.ask.after.as_deref())?;
     let body = response.text()?;
     let printed = match command {
         _ if output.json => format!("{}\n", escaped(body)),

@@ -221,7 +221,7 @@ impl KeyArgs {
 impl WriteArgs {
     /// Sends a write whose response has no body. With `--json`, prints `done` as the result.
     pub fn change(&self, method: &'static str, path: &str, body: Option<&str>, done: &Value) -> anyhow::Result<()> {
-        let (_, context) = self.send(&ClusterClient::new(&self.ask.cluster)?, method, path, body)?;
+        let (_, context) = self.send(&ClusterClient::for_reads(&self.ask)?, method, path, body)?;
         let mut out = io::stdout().lock();
         if self.print.json {
             writeln!(out, "{}", with_context(&done.to_string(), context.as_deref()))?;
@@ -268,8 +268,10 @@ pub fn read(path: &str, args: &ReadArgs, has_ttls: bool) -> anyhow::Result<()> {
     let path = &path::with_query(path, &[("ttls", has_ttls.then(|| "true".to_owned()))]);
     let wait = args.wait.map(Duration::from_secs);
     let cluster = &args.ask.cluster;
-    let server =
-        ClusterClient::new(&ClusterArgs { timeout: cluster.timeout + wait.unwrap_or_default(), ..cluster.clone() })?;
+    let server = ClusterClient::for_reads(&RequestArgs {
+        cluster: ClusterArgs { timeout: cluster.timeout + wait.unwrap_or_default(), ..cluster.clone() },
+        ..args.ask.clone()
+    })?;
     let (target, after) = (path::with_query(path, &[("until", args.until.clone())]), args.ask.after.as_deref());
     let request = ClusterRequest { method: "GET", path: &target, after, wait, ..ClusterRequest::default() };
     let outcome = match server.execute_with_retries(request, false) {
@@ -301,7 +303,7 @@ pub fn read(path: &str, args: &ReadArgs, has_ttls: bool) -> anyhow::Result<()> {
 
 /// Runs `dayfly update`.
 pub fn update(args: &UpdateArgs) -> anyhow::Result<()> {
-    let server = ClusterClient::new(&args.write.ask.cluster)?;
+    let server = ClusterClient::for_reads(&args.write.ask)?;
     let operation = operation::parse(&args.key.type_name, &args.operation, args.text).map_err(Failure::Usage)?;
     for word in operation::numbers_as_text(&args.key.type_name, &args.operation, args.text) {
         eprintln!(

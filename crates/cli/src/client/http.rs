@@ -9,13 +9,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dayfly_amqp::masked;
+use dayfly_common::http::outbound;
+use dayfly_common::short::reads_data;
 use ureq::http::request::Builder;
 use ureq::http::{Request, Response};
-use ureq::{Agent, Body, Proxy, Timeout};
+use ureq::{Agent, Body, Timeout};
 
 use super::Failure;
 use super::access::Access;
-use super::arguments::ClusterArgs;
+use super::arguments::{ClusterArgs, RequestArgs};
 use super::backoff::ClientBackoff;
 use super::error_response::{FailedWriteOutcome, HttpErrorResponse};
 use super::{path, query_name, url};
@@ -39,6 +41,8 @@ pub struct ClusterClient {
     pub base: String,
     timeout: Duration,
     access: Access,
+    /// Whether reads must return every acknowledged write.
+    reads_fresh: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -204,7 +208,11 @@ impl Agents {
     }
 
     pub fn of(&self, url: &str) -> &Agent {
-        if url.starts_with("https") { &self.proxied } else { &self.direct }
+        if url.starts_with("https") && !url.parse().is_ok_and(|uri| outbound::is_loopback(&uri)) {
+            &self.proxied
+        } else {
+            &self.direct
+        }
     }
 }
 
@@ -220,7 +228,7 @@ impl ClusterClient {
             .http_status_as_error(false)
             .max_redirects(0)
             // Use a proxy from the environment only for HTTPS. Plain HTTP is assumed to be local.
-            .proxy(Proxy::try_from_env().filter(|_| uri.scheme_str() == Some("https")))
+            .proxy(outbound::proxy_for(&uri).filter(|_| uri.scheme_str() == Some("https")))
             .tls_config(access.tls.clone())
             .user_agent(concat!("dayfly/", env!("CARGO_PKG_VERSION")))
             .max_idle_age(IDLE)
@@ -231,7 +239,12 @@ impl ClusterClient {
             .timeout_resolve(Some(CONNECT.min(args.timeout / 2)))
             .build()
             .new_agent();
-        Ok(Self { agent, base, timeout: args.timeout, access })
+        Ok(Self { agent, base, timeout: args.timeout, access, reads_fresh: false })
+    }
+
+    /// Creates a client that observes `--fresh`.
+    pub fn for_reads(args: &RequestArgs) -> Result<Self, Failure> {
+        Ok(Self { reads_fresh: args.fresh, ..Self::new(&args.cluster)? })
     }
 
     fn request(&self, path: &str) -> Builder {
@@ -276,7 +289,9 @@ impl ClusterClient {
         let wait = request.wait.map(|wait| format!("wait={}", wait.as_secs()));
         let confirm = request.confirm.map(|level| format!("confirm={level}"));
         let json = request.body.map(|_| "application/json");
+        let is_fresh = self.reads_fresh && reads_data(request.method, request.path);
         let headers = [
+            ("dayfly-fresh", is_fresh.then_some("true")),
             ("dayfly-context", request.context),
             ("dayfly-after", request.after),
             ("prefer", minimal),
@@ -294,6 +309,13 @@ impl ClusterClient {
             }
             send(&self.agent, &self.access, builder, request.body.map(str::as_bytes), self.timeout)
         })?;
+        let has = |name| response.headers().contains_key(name);
+        if is_fresh && matches!(response.status().as_u16(), 200 | 404) && has("dayfly-replica") && !has("dayfly-fresh")
+        {
+            *response.status_mut() = ureq::http::StatusCode::CONFLICT;
+            let error = dayfly_common::http::error_body("needs_upgrade", "this server is too old for --fresh");
+            *response.body_mut() = Body::builder().data(error.to_string());
+        }
         let body = response.body_mut().with_config().limit(RESPONSE_BYTES).read_to_vec();
         let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
         Ok(ClusterResponse {

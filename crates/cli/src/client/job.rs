@@ -27,7 +27,7 @@ pub struct JobClient {
 
 impl JobClient {
     pub fn new(args: &RequestArgs) -> Result<Self, Failure> {
-        let (server, timeout) = (ClusterClient::new(&args.cluster)?, args.cluster.timeout);
+        let (server, timeout) = (ClusterClient::for_reads(args)?, args.cluster.timeout);
         Ok(Self { server, timeout, after: args.after.clone(), context: None, confirm: None, has_connected: false })
     }
 

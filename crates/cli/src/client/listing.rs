@@ -188,7 +188,7 @@ impl PagedListing<'_> {
         titles: [&str; N],
         cells: impl Fn(&ListingRow) -> [String; N],
     ) -> anyhow::Result<Option<String>> {
-        let server = ClusterClient::new(&self.ask.cluster)?;
+        let server = ClusterClient::for_reads(self.ask)?;
         let mut count = 0;
         loop {
             let (rows, next) = self.page(&server, &path(self.from.clone(), self.max_rows - count))?;

@@ -25,6 +25,7 @@ pub mod trigger;
 mod ttl;
 pub mod url;
 pub mod usage;
+mod verdict;
 pub mod view;
 pub mod watch;
 mod watch_many;

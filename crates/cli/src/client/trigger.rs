@@ -71,7 +71,7 @@ pub fn run(args: &TriggerArgs) -> anyhow::Result<()> {
 }
 
 fn get(named: &NameArgs, json: bool, args: &RequestArgs) -> anyhow::Result<()> {
-    let response = ClusterClient::new(&args.cluster)?.read(&named.path(KIND), args.after.as_deref())?;
+    let response = ClusterClient::for_reads(args)?.read(&named.path(KIND), args.after.as_deref())?;
     let body = response.text()?;
     let invalid_response = |_| {
         Failure::InvalidResponse(format!(

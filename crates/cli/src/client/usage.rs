@@ -64,7 +64,7 @@ struct PrefixUsageRow {
 /// Runs `dayfly usage`.
 pub fn usage(args: &UsageArgs) -> anyhow::Result<()> {
     let query = [("prefix", args.prefix.clone()), ("limit", Some(args.limit.to_string()))];
-    let server = ClusterClient::new(&args.ask.cluster)?;
+    let server = ClusterClient::for_reads(&args.ask)?;
     let response = server.read(&path::with_query("/v1/usage", &query), args.ask.after.as_deref())?;
     let body = response.text()?;
     let invalid_response = |_| {

@@ -10,6 +10,7 @@ use ureq::Agent;
 use super::Credentials;
 use super::role::{REQUEST_MS, RESPONSE_BYTES_MAX, RoleCache, RoleRequest, RoleSource, RoleStep, check_status};
 use crate::clock::system_now;
+use crate::http::outbound;
 
 const NONE: &str = "no AWS credentials found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or set AWS_PROFILE to a \
     profile with a key pair in ~/.aws/credentials. For the role of an EC2 instance, set \
@@ -79,7 +80,8 @@ fn fetch(RoleRequest { method, url, headers, body }: RoleRequest) -> Result<Stri
         .max_redirects(0)
         .timeout_global(Some(Duration::from_millis(REQUEST_MS.into())));
     // Plain HTTP goes to a service on this machine, which a proxy cannot reach.
-    let agent: Agent = if url.starts_with("https") { config } else { config.proxy(None) }.build().into();
+    let proxy = url.parse().ok().filter(|_| url.starts_with("https")).and_then(|uri| outbound::proxy_for(&uri));
+    let agent: Agent = config.proxy(proxy).tls_config(outbound::tls(None)?).build().into();
     let request = Request::builder().method(method).uri(url);
     let request = headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
     let malformed = |_| "its URL or token is malformed";

@@ -63,9 +63,9 @@ settings! {
             Switch, Described("true for `new Dayfly()`, false for `connect()`");
             "Keep trying if the broker is unreachable when the replica starts. A wrong \
              configuration stops the replica in either case";
-        CA_FILE: "ca-file", "FILE" [up node doctor purge lambda embedded]
+        CA_FILE: "ca-file", "FILE" [up node doctor purge token lambda embedded]
             Path, Described("the bundled certificate authorities");
-            "A PEM file of additional certificate authorities for amqps://";
+            "A PEM file of additional certificate authorities for amqps:// and https://";
         BROKER_CA: "broker-ca", "PEM" [spin]
             Text(usize::MAX), Described("the bundled certificate authorities");
             "Additional certificate authorities for amqps://, as PEM text, because a Spin guest \
@@ -156,7 +156,7 @@ settings! {
             "The keys that sign access tokens; create one with `dayfly token key`. When keys are \
              set, every request except /healthz and /readyz needs a token. Prefer the environment \
              variable or the settings file, since flags are visible in the process list";
-        CLUSTER_KEYS: "cluster-keys", "KEY,…" [up node lambda spin embedded]
+        CLUSTER_KEYS: "cluster-keys", "KEY,…" [up node doctor lambda spin embedded]
             Secret, Described("none: nothing is encrypted");
             "The keys that encrypt and authenticate messages between replicas and stored data. \
              The first key encrypts, and every key can decrypt. The entry `none` stands for \
@@ -184,7 +184,7 @@ settings! {
         TOKEN_AUDIENCE: "token-audience", "AUDIENCE,…" [up node doctor token lambda spin embedded]
             List, Described("none");
             "The accepted values of the `aud` claim in the provider's tokens. If a token has no \
-             `aud`, its `client_id` is checked instead";
+             `aud`, its `client_id` or `azp` is checked instead";
         TOKEN_RULES: "token-rules", "RULE,…" [up node doctor token lambda spin embedded]
             List, Described("none");
             "The rights of every user of the provider. `users/{sub}/` lets users read, write, \
@@ -279,7 +279,7 @@ settings! {
             "The size of the broker log. Setting it also enables the log. Choose at least eight \
              times `store-mib`, since a full snapshot of the store is added to the log before \
              new writes fill more than a quarter of it. On Spin, 0 counts as unset";
-        DATA: "data", "DIRECTORY|URL" [up node lambda embedded]
+        DATA: "data", "DIRECTORY|URL" [up node doctor lambda embedded]
             Path, Described("none: data is only in memory, and in the broker log if there is one");
             "The directory or bucket where state is saved, and loaded from at startup. A \
              directory belongs to one process. `dayfly up` uses a subdirectory per replica, and \

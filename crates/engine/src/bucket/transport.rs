@@ -2,19 +2,19 @@
 //! default transport would add a second HTTP client and TLS stack.
 
 use std::error::Error;
-use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use dayfly_common::http::outbound;
 use http_body_util::BodyExt;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 use ureq::http::{Method, Request, Response};
-use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, AsSendBody};
 
 use crate::bucket::transient::{Transient, is_transient};
@@ -59,24 +59,21 @@ pub(crate) struct Transport {
 }
 
 impl Transport {
-    /// Creates a transport that trusts the CAs in the PEM file `authorities`, or the default web
-    /// roots.
+    /// Creates a transport that trusts the CAs in the PEM file `authorities`, or the default ones.
     pub(crate) fn new(authorities: Option<String>, listing_timeout: ListingTimeout) -> Result<Self, String> {
-        let roots = authorities.map_or(Ok(RootCerts::WebPki), |path| roots(&path))?;
+        let tls = outbound::tls(authorities.as_deref().map(Path::new))?;
         let config = || {
             Agent::config_builder()
                 .http_status_as_error(false)
                 .max_redirects(0)
                 .max_idle_connections_per_host(IDLE_CONNECTIONS)
-                .tls_config(TlsConfig::builder().root_certs(roots.clone()).build())
+                .tls_config(tls.clone())
         };
         Ok(Self { remote: config().build().into(), local: config().proxy(None).build().into(), listing_timeout })
     }
 
     fn send(&self, request: Request<impl AsSendBody>, sent_bytes: usize) -> Result<Response<Vec<u8>>, ureq::Error> {
-        let host = request.uri().host().unwrap_or_default().trim_matches(['[', ']']);
-        let is_local = host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
-        let agent = if is_local { &self.local } else { &self.remote };
+        let agent = if outbound::is_loopback(request.uri()) { &self.local } else { &self.remote };
         let expected = request.extensions().get().map(|ExpectedBytes(bytes)| *bytes);
         let is_listing = request.method() == Method::GET && expected.is_none();
         let expected = expected.unwrap_or(0);
@@ -89,13 +86,6 @@ impl Transport {
         let body = body.with_config().limit((expected + UNEXPECTED_BYTES_MAX) as u64).read_to_vec()?;
         Ok(Response::from_parts(head, body))
     }
-}
-
-fn roots(path: &str) -> Result<RootCerts, String> {
-    let pem = std::fs::read(path).map_err(|error| format!("{path} cannot be read: {error}"))?;
-    let certificate = |item| if let Ok(PemItem::Certificate(found)) = item { Some(found) } else { None };
-    let certificates: Vec<_> = parse_pem(&pem).take_while(Result::is_ok).filter_map(certificate).collect();
-    if certificates.is_empty() { Err(format!("{path} contains no PEM certificate")) } else { Ok(certificates.into()) }
 }
 
 impl HttpConnector for Transport {

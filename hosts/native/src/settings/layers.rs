@@ -12,7 +12,7 @@ use super::file;
 
 /// Loads and validates the settings of a subcommand.
 pub fn load<S: SettingsScope>(given: &SettingsArgs<S>) -> Result<SettingValues, SettingError> {
-    load_with(given, given.file())
+    load_with(given, given.file()).inspect(dayfly_common::http::outbound::trust_ca_file)
 }
 
 /// Returns a warning for each unknown `DAYFLY_*` environment variable.

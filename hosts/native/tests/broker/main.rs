@@ -1,6 +1,7 @@
 //! Tests the exit codes and messages of `doctor`, `purge`, `node` and `up` when the broker is
 //! unreachable or there is no terminal to prompt on.
 
+use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
@@ -50,4 +51,44 @@ fn node_exits_if_broker_is_unreachable() {
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     let output = run(&["up", "--broker", UNREACHABLE_BROKER, "--listen", "127.0.0.1:0"]);
     assert!(!output.status.success() && text(&output.stderr).contains("127.0.0.1:1"), "{output:?}");
+}
+
+#[test]
+fn doctor_checks_storage_and_certificates_without_a_broker() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name| directory.path().join(name).display().to_string();
+    let output = run(&["doctor", "--data", &path("new/data")]);
+    assert!(output.status.success() && text(&output.stdout).contains("data can be stored"), "{output:?}");
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+    std::fs::write(path("file"), "text").unwrap();
+    for (flag, expected) in [("--data", "data cannot be stored"), ("--ca-file", "no certificate")] {
+        let output = run(&["doctor", flag, &path("file")]);
+        assert!(output.status.code() == Some(1) && text(&output.stdout).contains(expected), "{output:?}");
+    }
+}
+
+#[test]
+fn jwks_is_fetched_with_a_private_certificate_authority_and_without_a_proxy() {
+    let directory = tempfile::tempdir().unwrap();
+    let openssl = |arguments: &str| {
+        let mut command = Command::new("openssl");
+        command.args(arguments.split(' ')).current_dir(&directory).stdout(Stdio::piped()).stderr(Stdio::null());
+        command
+    };
+    let create = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=id -keyout key.pem -out ca.pem \
+        -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
+    assert!(openssl(create).status().unwrap().success());
+    std::fs::write(directory.path().join("jwks"), include_str!("../../../../tests/fixtures/provider/jwks.json"))
+        .unwrap();
+    let mut server = openssl("s_server -WWW -accept 127.0.0.1:0 -cert ca.pem -key key.pem").spawn().unwrap();
+    let mut lines = BufReader::new(server.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let url = lines.find_map(|line| Some(format!("https://{}/jwks", line.strip_prefix("ACCEPT ")?))).unwrap();
+    let outputs = ["UNUSED", "DAYFLY_CA_FILE", "SSL_CERT_FILE"].map(|variable| {
+        let mut doctor = Command::new(env!("CARGO_BIN_EXE_dayfly"));
+        doctor.args(["doctor", "--token-jwks", &url, "--token-issuer=i", "--token-audience=a", "--token-rules=a/"]);
+        doctor.env_clear().env("HTTPS_PROXY", "http://127.0.0.1:1").env(variable, directory.path().join("ca.pem"));
+        text(&doctor.output().unwrap().stdout)
+    });
+    server.kill().and_then(|()| server.wait()).unwrap();
+    assert_eq!(outputs.each_ref().map(|it| it.contains("usable keys")), [false, true, true], "{outputs:?}");
 }

@@ -213,6 +213,7 @@ fn members_are_a_table_or_json() {
 fn the_status_is_a_table_or_json() {
     let cluster = MockCluster::start();
     let table = run(&cluster.url(), &["status"]).ok();
+    assert!(table.starts_with("Healthy: replica r1 of cluster test"), "{table}");
     assert!(table.contains("repair.sessions  0\n") && table.contains("root             00ff\n"), "{table}");
     assert_eq!(run(&cluster.url(), &["status", "--json"]).json()["root"], "00ff");
 }
@@ -251,5 +252,32 @@ fn help_lists_exit_codes_and_examples() {
     for command in ["--help", "load", "update", "get", "keys", "view", "trigger"] {
         let help = run("http://127.0.0.1:1", &[command, "--help"]).ok();
         assert!(help.contains("Examples:") && help.contains("Exit codes:"), "{help}");
+    }
+}
+
+#[test]
+fn fresh_read_fails_at_a_server_that_ignores_it() {
+    let cluster = MockCluster::start();
+    run(&cluster.url(), &["update", "gcounter", "n", "increment"]).ok();
+    run(&cluster.url(), &["get", "gcounter", "n", "--fresh"]).assert_exit(1, &["too old for --fresh"]);
+    run(&cluster.url(), &["keys", "--fresh"]).assert_exit(1, &["too old for --fresh"]);
+}
+
+#[test]
+fn ttl_is_an_alias() {
+    let arguments = ["update", "gcounter", "n", "increment", "--ttl", "soon"];
+    run("http://127.0.0.1:1", &arguments).assert_exit(2, &["--expires-in", "a number of seconds"]);
+}
+
+#[test]
+fn interrupted_export_leaves_no_file() {
+    let (directory, listener) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    for name in ["TERM", "KILL"] {
+        let mut export = program(&url, &["export", "--output", "backup"]).current_dir(&directory).spawn().unwrap();
+        let _request = listener.accept().unwrap();
+        crate::binary::signal(export.id(), name);
+        assert!(!export.wait().unwrap().success());
+        assert_eq!(directory.path().read_dir().unwrap().count(), 0, "{name}");
     }
 }
