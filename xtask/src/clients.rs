@@ -192,6 +192,8 @@ fn python(workspace: &Workspace) -> Result<Vec<Command>> {
         ),
         ("ruff", "check --config pyproject.toml . ../../packaging ../../tests/api ../../examples/feature-flags"),
         ("ruff", "format --check --config pyproject.toml ../../tests/lambda ../../hosts/lambda/templates/layer"),
+        ("ruff", "format --check --config pyproject.toml ../../tests/applications"),
+        ("ruff", "check --config pyproject.toml ../../tests/applications"),
         ("ruff", "check --config pyproject.toml ../../tests/lambda ../../hosts/lambda/templates/layer"),
         ("mypy", "--strict"),
         ("mypy", "--strict ../../tests/lambda ../../hosts/lambda/templates/layer"),

@@ -99,9 +99,14 @@ pub fn job<'a>(workspace: &'a Workspace, program: &DayflyBinary) -> Result<Job<'
     let mut pytest = clients::python_tools(workspace)?.command("pytest")?;
     pytest.current_dir(workspace.root.join("packaging")).args(["--verbose", "-rfEs", "--timeout", "600", "--basetemp"]);
     pytest.arg(workspace.cleared("test-packages")?);
+    let mut applications = Command::new("node");
+    applications.current_dir(&workspace.root);
+    applications.args(["--test", "--test-reporter=spec", "tests/applications/applications.test.mjs"]);
+    applications.env("DAYFLY_TEST_PACKAGES", &directory).env("DAYFLY", program.path());
     pytest.env("DAYFLY_TEST_PACKAGES", directory).env("DAYFLY_TEST_VERSION", VERSION);
     Ok(Job::new("packages", move |runner| {
         runner.run(&mut pytest)?;
+        runner.run(&mut applications)?;
         workspace.cleared("test-packages").map(drop)
     }))
 }

@@ -32,6 +32,7 @@ test("the recipes of Coming from Redis return the documented values", async (t) 
 
 test("the examples for Keyv and OpenFeature return the documented values", async (t) => {
   assert((await runGuide(t, "keyv.md")).checks > 0);
+  assert((await runGuide(t, "feature-flags.md")).checks > 0);
   assert((await runGuide(t, "../../clients/js/README.md", "", "OpenFeature")).checks > 0);
 });
 
