@@ -15,7 +15,7 @@ export interface SessionStoreOptions {
   prefix?: string;
   /** How long an idle session lasts if its cookie has no `maxAge`. Default: one day. */
   ttlMs?: number;
-  /** How long to wait for an unknown session to arrive from another replica. Default: 250. */
+  /** How long to wait for an unknown session after a read that was not fresh. Default: 250. */
   waitMs?: number;
   /** The deadline of each request to the database. Default: the client's if set, or else 1800. */
   deadlineMs?: number;

@@ -304,7 +304,7 @@ export interface LimiterOptions {
   /** A fixed window, the default, starts with the first hit. A sliding one always ends now. */
   algorithm?: "fixed" | "sliding";
 }
-export interface HitOptions extends CallOptions {
+export interface HitOptions extends ReadOptions {
   /** How many hits this one counts as, from 1 (the default) to the limit. */
   cost?: number;
 }

@@ -2,7 +2,7 @@ import { importLines } from "./backup.js";
 import { bindMethods } from "./bind.js";
 import { Trigger, View } from "./definitions.js";
 import { checkOptions } from "./error.js";
-import { isDataPath } from "./fresh.js";
+import { FRESH_HEADER, isDataPath } from "./fresh.js";
 import {
   BoundedCounter,
   Counter,
@@ -27,6 +27,8 @@ const DATA_OPTIONS = ["idempotency", "session", "lossTimeoutMs", "acceptIncomple
 
 /** The key of an internal property. It is registered, because there may be several copies of this module. */
 export const URLS = Symbol.for("dayfly.urls");
+/** The key of an internal method, which returns a client of the same cluster without a session. */
+export const WITHOUT_SESSION = Symbol.for("dayfly.withoutSession");
 
 /** A client for one Dayfly cluster. Its methods are documented in index.d.ts. */
 export class Dayfly {
@@ -37,6 +39,11 @@ export class Dayfly {
     this.#transport = new Transport(urls, options);
     this.session = this.#transport.session;
     Object.defineProperty(this, URLS, { value: String(urls) });
+    /** @type {Dayfly | undefined} */
+    let sessionless;
+    Object.defineProperty(this, WITHOUT_SESSION, {
+      value: () => (sessionless ??= new Dayfly(urls, { ...options, session: false, fresh: false })),
+    });
     bindMethods(this);
   }
 
@@ -78,7 +85,9 @@ export class Dayfly {
       values: json.values.map(({ value }) => value),
       observed: headers.get("dayfly-context") ?? undefined,
     };
-    return options[WITH_DEADLINES] ? { ...result, deadlines: json.values.map((entry) => entry.expires_at) } : result;
+    if (!options[WITH_DEADLINES]) return result;
+    const deadlines = json.values.map((entry) => entry.expires_at);
+    return { ...result, deadlines, isFresh: headers.get(FRESH_HEADER) === "true" };
   }
 
   page(filter, options) {

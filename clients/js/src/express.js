@@ -97,12 +97,12 @@ class StoredSessions {
     for (const end = timing.now() + this.#waitMs; ; await sleep(POLL_MS)) {
       const isLast = timing.now() >= end;
       const handles = [this.#db.dwflag(key), this.#db.lwwregister(key)];
-      /** @type {{values: unknown[], deadlines?: (number | undefined)[]}} */
-      const { values, deadlines } = await this.#db.read(handles, options);
+      /** @type {{values: unknown[], deadlines?: (number | undefined)[], isFresh?: boolean}} */
+      const { values, deadlines, isFresh } = await this.#db.read(handles, options);
       const [isValid, text] = values;
       if (isValid && typeof text === "string") return this.markStored(id, parseSession(text, deadlines?.[1]));
       // Without a flag, the session may be new and still on its way from another replica.
-      if (isValid !== undefined || isLast) return null;
+      if (isValid !== undefined || isFresh || isLast) return null;
       // During an outage, every fresh read would add its own delay.
       options.fresh = false;
     }

@@ -25,7 +25,10 @@ export class Feeds {
     this.#transport = transport;
     this.#isLocal = local !== undefined;
     if (!local) return;
+    // Several clients may share the replica.
+    const closeOthers = local.onClose;
     local.onClose = (isFailure) => {
+      closeOthers?.(isFailure);
       for (const subscription of this.#feeds.keys()) {
         if (isFailure || subscription.isUntil) subscription.fail(local.closedError());
         else subscription.close();

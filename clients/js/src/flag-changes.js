@@ -1,3 +1,4 @@
+import { WITHOUT_SESSION } from "./database.js";
 import { FLAG_TYPES } from "./flag-rules.js";
 import { stringify } from "./json.js";
 import { sleep } from "./time.js";
@@ -25,7 +26,9 @@ export class FlagChanges {
    * @param {(names: string[]) => void} report
    */
   constructor(db, prefix, report) {
-    this.#db = db;
+    // A loss is reported once per session, and the application must be the one to see it. A client
+    // from an older package lacks this method.
+    this.#db = db[WITHOUT_SESSION]?.() ?? db;
     this.#filter = { prefix, limit: PAGE_SIZE };
     this.#report = report;
   }
@@ -44,20 +47,25 @@ export class FlagChanges {
   }
 
   async #run() {
+    let hasWarned = false;
     for (const { signal } = this.#stop; !signal.aborted; await sleep(POLL_MS, signal)) {
       try {
         let isPartial = false;
         for await (const { values, next } of this.#db.watch(this.#filter, { signal })) {
           isPartial = Boolean(next);
-          const names = this.#update(isPartial ? await this.#list() : values);
-          if (names.length > 0) this.#report(names);
+          this.#compare(isPartial ? await this.#list() : values);
           if (isPartial) break;
         }
         // Otherwise the watch has ended because the provider or the database was closed.
         if (!isPartial) return;
       } catch (error) {
+        if (error.code === "closed" || signal.aborted) return;
+        if (!hasWarned) console.warn(`dayfly: cannot watch feature flags, and will poll: ${error.message}`);
+        hasWarned = true;
         // Evaluations report an outage or a missing right to the application.
-        if (error.code === "closed") return;
+        await this.#list()
+          .then((entries) => this.#compare(entries))
+          .catch(() => {});
       }
     }
   }
@@ -66,6 +74,11 @@ export class FlagChanges {
     const entries = [];
     for await (const entry of this.#db.list(this.#filter, urgent({ signal: this.#stop.signal }))) entries.push(entry);
     return entries;
+  }
+
+  #compare(/** @type {import("../index.js").Entry[]} */ entries) {
+    const names = this.#update(entries);
+    if (names.length > 0) this.#report(names);
   }
 
   /** Returns the names of the flags that were added, changed or deleted. */

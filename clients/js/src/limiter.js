@@ -2,7 +2,7 @@ import { bindMethods } from "./bind.js";
 import { keyFor } from "./bounds.js";
 import { checkOptions } from "./error.js";
 import { HoldingWindow } from "./held-hits.js";
-import { CALL_OPTIONS } from "./transport.js";
+import { CALL_OPTIONS, READ_OPTIONS } from "./transport.js";
 import { bestEffort, urgent } from "./urgent.js";
 import { FixedWindow, SlidingWindow, total } from "./windows.js";
 
@@ -53,7 +53,7 @@ export class Limiter {
   }
 
   async peek(/** @type {string} */ id, /** @type {HitOptions} */ options = {}) {
-    checkOptions(options, [...CALL_OPTIONS, "cost"]);
+    checkOptions(options, [...READ_OPTIONS, "cost"]);
     const { cost = 1, ...call } = options;
     checkPositive("cost", cost);
     if (cost > this.#limit) throw new TypeError(`a cost of ${cost} can never fit in the limit of ${this.#limit}`);

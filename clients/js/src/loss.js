@@ -16,7 +16,8 @@ const MEMBER_PROBES_MAX = 64;
 
 /**
  * @typedef {{error?: {code: string, status?: number}, headers?: Headers, json?: any, isDown?: boolean}} Result
- * @typedef {(url: string, path: string, headers: Record<string, string>, limitMs: number) => Promise<Result>} Get
+ * @typedef {(url: string, path: string, headers: Record<string, string>, limitMs: number,
+ *   waitSeconds?: number) => Promise<Result>} Get
  * One GET request, within the deadline of the current call.
  */
 

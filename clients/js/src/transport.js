@@ -9,6 +9,7 @@ import { sendNamed } from "./names.js";
 import { Session } from "./session.js";
 import { aborted, sleep, timing, within } from "./time.js";
 import { ACCEPT_INCOMPLETE, URGENT, URGENT_DEADLINE_MS } from "./urgent.js";
+import { Waiver } from "./waiver.js";
 
 export const CALL_OPTIONS = ["signal", "deadlineMs", "onRetry"];
 export const READ_OPTIONS = [...CALL_OPTIONS, "fresh"];
@@ -123,11 +124,13 @@ export class Transport {
     const left = () => end - timing.now();
     const { headers, poll } = request;
     /** @type {import("./loss.js").Get} */
-    const get = (url, path, own, maxMs) => {
+    const get = (url, path, own, maxMs, seconds = 0) => {
       const limitMs = Math.max(1, Math.min(timeoutMs, left(), maxMs));
-      return this.#get(url, { path, admin: true, headers: this.#headers({ headers: own }, options) }, limitMs, signal);
+      const read = { path, admin: true, headers: this.#headers({ headers: own }, options) };
+      return this.#get(url, read, limitMs, seconds, signal);
     };
     let error, finding;
+    let waiver = new Waiver();
     for (let tries = 1, index = this.#current; ; tries++) {
       if (request.stream || request.until || poll) await this.#authorizeWithRetries(headers, left, signal, onRetry);
       else await this.#authorize(headers, left(), signal);
@@ -140,18 +143,16 @@ export class Transport {
       /** @type {any} */
       let result = request.stream && after ? await probe(get, url, after, Infinity, probed) : undefined;
       const limitMs = Math.max(1, Math.min(timeoutMs, left()));
+      let hasWaited = false;
       if (poll) {
         const seconds = Math.min(POLL_SECONDS_MAX, poll.holdSeconds);
         result = await this.#attempt(url, request, seconds ? poll.limitMs : limitMs, seconds, signal);
       } else if (!result?.retry) {
         const isInQuestion = after && finding !== "present" && !request.stream;
-        result = await this.#attempt(
-          url,
-          request,
-          limitMs,
-          waitSeconds(limitMs, isInQuestion || options[URGENT]),
-          signal,
-        );
+        const seconds = waitSeconds(limitMs, isInQuestion || options[URGENT]);
+        // A fresh read ignores `prefer: wait`.
+        hasWaited = seconds > 0 && !headers.has(FRESH_HEADER);
+        result = await this.#attempt(url, request, limitMs, seconds, signal);
       }
       request.inDoubt ||= request.write && (!result.error || result.inDoubt);
       if (!result.error) {
@@ -176,8 +177,11 @@ export class Transport {
       // one.
       const mayRenew = request.isResumed && error.status === 401 && typeof this.#options.token === "function";
       if (!result.retry && !mayRenew) break;
-      if (request.isUrgent && result.error.code === "not_yet" && (await this.#waive(get, url, after))) continue;
-      finding = after && result.error.code === "not_yet" ? await this.#losses.check(get, url, after) : undefined;
+      const isWaivable = request.isUrgent && after && !this.session.opaque && this.#options.lossTimeoutMs !== Infinity;
+      if (isWaivable) waiver.record(url, after, result.error.code, hasWaited);
+      const mayWaive = isWaivable && waiver.fitsIn(Math.min(timeoutMs, left()));
+      const needsCheck = after && result.error.code === "not_yet" && !mayWaive;
+      finding = needsCheck ? await this.#losses.check(get, url, after) : undefined;
       if (finding === "lost") throw new DayflyError("session_lost", LOST, { status: 503 });
       if (finding && finding !== "unknown") request.isSessionAhead = finding === "missing";
       // A proxy may buffer a stream's headers until the first event. Without `last-event-id`, the
@@ -187,6 +191,15 @@ export class Transport {
       index = (index + 1) % this.#urls.length;
       if (inDoubt && !headers.has("idempotency-key")) break;
       if (inDoubt) markRetry(headers);
+      if (waiver.attempts === this.#urls.length) {
+        const round = waiver;
+        waiver = new Waiver();
+        if (mayWaive && (await round.isJustified(get))) {
+          this.session._waive(round.token);
+          index = this.#current = this.#urls.indexOf(round.lagging[0]);
+          continue;
+        }
+      }
       const rounds = tries / this.#urls.length;
       if (options[URGENT] && error.code === "busy" && rounds >= 1) break;
       const waiting = request.until && error.code === "not_yet";
@@ -199,28 +212,14 @@ export class Transport {
     throw error;
   }
 
-  /**
-   * Lets urgent calls proceed without session writes that the replica lacks, and returns whether it
-   * lacks any. A restart may have lost them, and proving that takes longer than a page can wait.
-   * @param {import("./loss.js").Get} get
-   * @param {string} url
-   * @param {string} token
-   */
-  async #waive(get, url, token) {
-    if (!token || this.session.opaque || this.#options.lossTimeoutMs === Infinity) return false;
-    if ((await probe(get, url, token)).error?.code !== "not_yet") return false;
-    this.session._waive(token);
-    return true;
-  }
-
   /** A single attempt that reports every failure in its result. */
-  async #get(url, request, limitMs, signal) {
+  async #get(url, request, limitMs, seconds, signal) {
     try {
       await this.#authorize(request.headers, limitMs, signal);
     } catch (/** @type {any} */ error) {
       return { error };
     }
-    return this.#attempt(url, request, limitMs, 0, signal);
+    return this.#attempt(url, request, limitMs, seconds, signal);
   }
 
   #sessionToken(/** @type {{admin?: boolean, isUrgent?: boolean}} */ request) {

@@ -8,7 +8,7 @@
 export const URGENT = Symbol.for("dayfly.urgent");
 /** The key of an internal option, with which one read accepts a bootstrapping replica. */
 export const ACCEPT_INCOMPLETE = Symbol.for("dayfly.acceptIncomplete");
-/** The key of an internal option, with which `db.read` also returns the keys' `deadlines`. */
+/** The key of an internal option, with which `db.read` also returns `deadlines` and `isFresh`. */
 export const WITH_DEADLINES = Symbol.for("dayfly.withDeadlines");
 
 /** The default deadline of an urgent call, which leaves time to respond within two seconds. */
@@ -20,8 +20,10 @@ export function urgent(/** @type {import("../index.js").CallOptions} */ options 
 }
 
 /** @returns {import("../index.js").WriteOptions} */
-export function bestEffort(/** @type {import("../index.js").CallOptions} */ options = {}) {
-  return { ...urgent(options), confirm: "best-effort" };
+export function bestEffort(/** @type {import("../index.js").ReadOptions} */ options = {}) {
+  const write = { ...options };
+  delete write.fresh;
+  return { ...urgent(write), confirm: "best-effort" };
 }
 
 /** Returns the options for a read that belongs to a write with these options. */

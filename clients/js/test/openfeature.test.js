@@ -56,6 +56,24 @@ test("the OpenFeature provider", async (t) => {
     });
   }
 
+  await t.test("warns and polls if the watch is rejected, without the application's session", async (t) => {
+    const [warn, tokens, changes] = [t.mock.method(console, "warn", () => {}), new Set(), []];
+    async function rejecting(url, init) {
+      tokens.add(init.headers["dayfly-after"]);
+      if (!init.headers.accept?.includes("event-stream")) return fetch(url, init);
+      await db.ewflag("polled/a").enable();
+      return Response.json({ error: { code: "forbidden", message: "no watch right" } }, { status: 403 });
+    }
+    const client = new Dayfly(server.url, { ...LONG_TIMEOUTS, fetch: rejecting, session: db.session.export() });
+    const provider = new DayflyProvider(client, { prefix: "polled/" });
+    t.after(() => provider.onClose());
+    provider.events.addHandler(ProviderEvents.ConfigurationChanged, (it) => changes.push(it.flagsChanged));
+    await provider.initialize();
+    assert.deepEqual([...tokens], [undefined]);
+    await eventually(() => assert.deepEqual(changes, [["a"]]));
+    assert.deepEqual([warn.mock.callCount(), [...tokens]], [1, [undefined]]);
+  });
+
   await t.test("returns the default while the database is down", async () => {
     const flags = await use({ deadlineMs: 200 });
     await server.kill();

@@ -58,6 +58,17 @@ test("the stores", async (t) => {
     }
   });
 
+  await t.test("send fresh with reads only, and trust a fresh read of an unknown session", async () => {
+    await db.pncounter("fresh/without-ttl").increment();
+    const sent = [];
+    const recording = (url, init) => (sent.push(init.headers["dayfly-fresh"]), fetch(url, init));
+    const client = new Dayfly(server.url, { deadlineMs: TEST_TIMEOUT_MS, fetch: recording });
+    assert.equal(await sessionStore(session, client, { fresh: true }).get("unknown"), null);
+    assert.deepEqual(sent.splice(0), ["true"]);
+    await client.limiter("fresh", { limit: 2, windowMs: HOUR_MS }).hit("without-ttl", { fresh: true });
+    assert.deepEqual(sent, ["true", undefined, undefined]);
+  });
+
   await t.test("serve visitors after a restart lost the data, which other calls still report", async (t) => {
     const other = new Dayfly(server.url, { deadlineMs: TEST_TIMEOUT_MS, session: db.session.export() });
     await server.kill();
@@ -69,4 +80,20 @@ test("the stores", async (t) => {
     assert.deepEqual([returning, (await store.get("new")).user], [null, "anna"]);
     await assert.rejects(db.gcounter("n").get(), { code: "session_lost" });
   });
+});
+
+test("a replica that lacks a logout does not serve the session", async () => {
+  for (const urls of [["http://behind.invalid", "http://current.invalid"], ["http://slow.invalid"]]) {
+    let hasArrived = false;
+    async function fetch(url, { headers }) {
+      hasArrived ||= url.includes("slow") && headers.prefer === "wait=1" && !headers["dayfly-fresh"];
+      const isBehind = !hasArrived && !url.includes("current");
+      if (isBehind && headers["dayfly-after"]) {
+        return Response.json({ error: { code: "not_yet", message: "behind" } }, { status: 503 });
+      }
+      return Response.json({ values: [{ value: isBehind }, { value: "{}" }] });
+    }
+    const db = new Dayfly(urls, { fetch, deadlineMs: TEST_TIMEOUT_MS, session: `01${"ab".repeat(16)}01` });
+    assert.equal(await sessionStore(session, db).get("anna"), null);
+  }
 });

@@ -77,3 +77,29 @@ def test_a_failed_read_does_not_log_the_user_out(browser: FlaskClient) -> None:
         browser.application.session_interface = SessionInterface(Client(http=http, deadline=0.05))
         assert browser.get("/").status_code == 500
     assert (sid(browser), sent) == (before, {"best-effort"})
+
+
+@pytest.mark.parametrize("key", ["user_id", "username", "user"])
+def test_a_change_of_user_changes_the_id_but_cannot_undo_a_logout(browser: FlaskClient, key: str) -> None:
+    ids = {sid(browser)}
+    with browser.session_transaction() as session:
+        session[key] = "ben"
+    ids.add(sid(browser))
+    with browser.session_transaction() as slow:
+        slow[key] = "benjamin"
+        with browser.session_transaction() as logout:
+            logout.pop(key)
+    assert len(ids | {sid(browser)}) == 3
+    with browser.session_transaction() as session:
+        assert key not in session
+
+
+def test_only_changed_data_is_written(browser: FlaskClient) -> None:
+    with browser.session_transaction() as session:
+        session.permanent, session["cart"] = True, []
+    with browser.session_transaction() as slow:
+        slow.permanent = True
+        with browser.session_transaction() as writer:
+            writer["cart"].append(1)
+    with browser.session_transaction() as session:
+        assert session["cart"] == [1]

@@ -2,6 +2,7 @@
 
 from contextlib import closing
 
+import httpx
 import pytest
 from link import Link
 from nodes import TEST_TIMEOUT, node_command, serve, variable, wait_for
@@ -45,3 +46,31 @@ def test_the_first_session_after_a_restart_is_saved() -> None:
     with serve("up", "--replicas", "1", listen=server.url.removeprefix("http://")), db:
         logins.create("ben", "saved", 3600)
         assert (logins.load("ben"), logins.load("anna")) == ("saved", None)
+
+
+@pytest.mark.parametrize("case", ["other URL", "slow", "unrelated", "no loss timeout"])
+def test_a_replica_that_lacks_a_logout_does_not_serve_the_session(case: str) -> None:
+    reads, has_waited = 0, False
+
+    def respond(request: httpx.Request) -> httpx.Response:
+        nonlocal reads, has_waited
+        headers = {"dayfly-replica": "a", "dayfly-context": f"01{'ab' * 16}01"}
+        is_probe, has_token = request.method == "GET", "dayfly-after" in request.headers
+        reads += request.url.path == "/v1/read"
+        has_waited |= is_probe and request.headers.get("prefer") == "wait=1"
+        is_served = {
+            "other URL": request.url.host == "b.invalid",
+            "slow": has_waited,
+            "unrelated": is_probe or reads > 1,
+            "no loss timeout": reads > 1,
+        }
+        if has_token and not is_served[case]:
+            return httpx.Response(503, json={"error": {"code": "not_yet", "message": "behind"}}, headers=headers)
+        return httpx.Response(200, json={"values": [{"value": not has_token}, {"value": "old"}]}, headers=headers)
+
+    urls = ["http://a.invalid", "http://b.invalid"] if case == "other URL" else ["http://a.invalid"]
+    with httpx.Client(transport=httpx.MockTransport(respond)) as http:
+        db = Client(urls, http=http, deadline=TEST_TIMEOUT, loss_timeout=None if case == "no loss timeout" else 20)
+        logins = Logins(db, "s/")
+        logins.destroy("anna")
+        assert logins.load("anna") is None

@@ -1,8 +1,45 @@
 // The certificate authorities that TLS connections trust.
 
 import { X509Certificate } from "node:crypto";
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync, readFileSync, statSync } from "node:fs";
 import { loadTls } from "./lazy.cjs";
+
+const CONTEXTS_MAX = 8;
+/** @type {Map<string, import("node:tls").SecureContext>} */
+const contexts = new Map();
+
+/**
+ * Returns a TLS context that also trusts both files. It is cached until one of them changes, because
+ * parsing the roots blocks the event loop.
+ * @param {string | undefined} caFile
+ * @param {string | undefined} sslCertFile Skipped if unusable: it may be set for another program.
+ */
+export function secureContext(caFile, sslCertFile) {
+  if (!caFile && !sslCertFile) return undefined;
+  const key = JSON.stringify([caFile, sslCertFile].map((path) => path && [path, changedAt(path)]));
+  if (!contexts.has(key)) {
+    const ca = authorities(sslCertFile && isUsable(sslCertFile) ? [caFile, sslCertFile] : [caFile]);
+    if (contexts.size >= CONTEXTS_MAX) contexts.clear();
+    contexts.set(key, loadTls().createSecureContext({ ca }));
+  }
+  return contexts.get(key);
+}
+
+function changedAt(/** @type {string} */ path) {
+  try {
+    return statSync(path).ctimeMs;
+  } catch {
+    return undefined;
+  }
+}
+
+function isUsable(/** @type {string} */ path) {
+  try {
+    return Boolean(readAuthority(path));
+  } catch {
+    return false;
+  }
+}
 
 /** Returns Node's authorities plus those in the files, or undefined if there are no files. */
 export function authorities(/** @type {(string | undefined)[]} */ files) {

@@ -4,7 +4,7 @@
 import { once } from "node:events";
 import { connect, isIP } from "node:net";
 import { unescape } from "node:querystring";
-import { authorities } from "./authorities.js";
+import { secureContext } from "./authorities.js";
 import { loadHttp, loadTls } from "./lazy.cjs";
 import { addressOf, proxyFor } from "./proxy.js";
 import { startTimer } from "./real-time.js";
@@ -89,7 +89,7 @@ function open(url, { caFile, variables }, signal, tunnel) {
           ...address,
           servername,
           socket: tunnel,
-          ca: authorities([caFile, variables.SSL_CERT_FILE]),
+          secureContext: secureContext(caFile, variables.SSL_CERT_FILE),
         })
       : connect(address);
   signal.addEventListener("abort", () => socket.destroy());

@@ -8,6 +8,7 @@ import http from "node:http";
 import https from "node:https";
 import { test } from "node:test";
 import { eventually, TEST_TIMEOUT_MS } from "../../../clients/js/test/servers.js";
+import { secureContext } from "../src/authorities.js";
 import { fetchValue } from "../src/outbound.js";
 import { proxyFor } from "../src/proxy.js";
 import { open, scratchDirectory } from "./databases.js";
@@ -64,7 +65,9 @@ test("outbound requests", async (t) => {
 
   await t.test("trust a private authority only if it is configured", async (t) => {
     assert.match(await get(direct, {}), /SELF_SIGNED/);
-    assert.match(await get(direct, { SSL_CERT_FILE: `${cwd}/key` }), /cannot read a PEM certificate/);
+    assert.match(await get(direct, { SSL_CERT_FILE: `${cwd}/key` }), /SELF_SIGNED/);
+    assert.throws(() => secureContext(`${cwd}/key`, undefined), /cannot read a PEM certificate/);
+    assert.equal(secureContext(caFile, `${cwd}/absent`), secureContext(caFile, `${cwd}/absent`));
     for (const options of [{ caFile }, { env: { SSL_CERT_FILE: caFile, https_proxy: proxyAddress } }]) {
       const db = await open(t, { ...options, triggerHosts: new URL(direct).host });
       await db.trigger("call").define({ when: { type: "ewflag", key: "go", until: true }, call: { url: direct } });

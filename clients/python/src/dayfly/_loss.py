@@ -69,11 +69,13 @@ class LossDetector:
         with LOCK:
             self._suspicions.pop(token, None)
 
-    def probe(self, index: int, token: str, limit: float, base: str | None = None) -> Plan[Failure | None]:
+    def probe(
+        self, index: int, token: str, limit: float, base: str | None = None, wait: int = 0
+    ) -> Plan[Failure | None]:
         """Returns None if the replica has the writes of the token."""
         # Any access token may read this path, and `if-none-match` avoids transferring the document.
         request = Request("GET", "/v1/openapi.json", headers={"dayfly-after": token, "if-none-match": "*"}, base=base)
-        outcome = yield from self._cluster.attempt(index, request, {}, limit)
+        outcome = yield from self._cluster.attempt(index, request, {"prefer": f"wait={wait}"} if wait else {}, limit)
         return None if isinstance(outcome, Success) else outcome
 
     def check(self, session: Session, token: str, index: int, end: float) -> Plan[Finding]:

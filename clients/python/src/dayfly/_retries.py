@@ -14,6 +14,7 @@ from ._keys import SEQUENCED
 from ._loss import Finding, LossDetector
 from ._session import Session, decode
 from ._values import Confirmation, Fresh, Reading, RequestOptions, check_fresh, to_json
+from ._waiver import Waiver
 
 if TYPE_CHECKING:
     from ._feeds import Feed
@@ -121,12 +122,12 @@ class Requester:
         check_end = end if poll_seconds is None else end + cluster.timeout
         failures: dict[str, Failure] = {}
         index, applied_at, finding = cluster.preferred, None, Finding.UNKNOWN
-        fresh, has_given_up = self.fresh if self.fresh and request.is_data_read else False, False
+        fresh, waiver = self.fresh if self.fresh and request.is_data_read else False, Waiver()
         if fresh:
             request.headers[FRESH] = "true" if fresh is True else fresh
         for count in itertools.count(1):
             # Another call may have removed lost writes from the session meanwhile.
-            after = "" if has_given_up else self.session.export()
+            after = self.session.export()
             wait, limit = self._limits(request, max(end - time.monotonic(), 0.001), poll_seconds is not None)
             if after and finding is not Finding.PRESENT and not request.hold:
                 wait = min(wait, _SESSION_WAIT_SECONDS)
@@ -151,11 +152,18 @@ class Requester:
                 break
             if request.in_doubt:
                 _mark_retry(request)
-            if after and outcome.code == "not_yet":
-                if self.is_lenient:
-                    self.session._discard(self.session._origins(after))
-                    has_given_up, end = True, time.monotonic() + deadline
+            may_waive = False
+            if after and self.is_lenient and cluster.loss_timeout is not None:
+                # A fresh read ignores `prefer: wait`.
+                waiver.record(index, after, outcome.code, has_waited=wait > 0 and not fresh)
+                may_waive = waiver.fits_before(end)
+            if waiver.attempts == len(cluster.urls):
+                evidence, waiver = waiver, Waiver()
+                if may_waive and (yield from evidence.is_justified(self.losses, end)):
+                    self.session._discard(self.session._origins(evidence.token))
+                    index = evidence.lagging[0]
                     continue
+            if after and outcome.code == "not_yet" and not may_waive:
                 found = yield from self.losses.check(self.session, after, index, check_end)
                 if found is Finding.LOST:
                     raise _lost(request)

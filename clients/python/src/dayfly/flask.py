@@ -1,6 +1,7 @@
 """Server-side sessions for Flask: `app.session_interface = SessionInterface(Client(url))`."""
 
 import secrets
+from collections.abc import Iterable
 from typing import Any
 
 from flask import Flask, Request, Response, sessions
@@ -19,6 +20,7 @@ class ServerSession(sessions.SecureCookieSession):
         super().__init__(data)
         self.sid, self.new = sid, sid is None
         self._loaded_user, self._needs_new_id = user, False
+        self._loaded_text: str | None = None
 
     def clear(self) -> None:
         """Ends the session. Data that is added afterwards starts a new one."""
@@ -33,8 +35,8 @@ class ServerSession(sessions.SecureCookieSession):
 class SessionInterface(sessions.SessionInterface):
     """Keeps sessions in Dayfly, and only a random id in the cookie.
 
-    A session gets a new id when its item `user_key` changes, which makes a logout final even if
-    other items remain. The default is the item that Flask-Login uses.
+    A session gets a new id when an item that `user_key` names changes, which makes a logout final
+    even if other items remain. `user_key` is one name or several.
     """
 
     serializer = sessions.session_json_serializer
@@ -46,16 +48,19 @@ class SessionInterface(sessions.SessionInterface):
         prefix: str = "flask-session/",
         fresh: Fresh = "best-effort",
         outage: Outage = "accept",
-        user_key: str = "_user_id",
+        user_key: str | Iterable[str] = ("_user_id", "user_id", "username", "user"),
     ) -> None:
-        self._logins, self._user_key = Logins(client, prefix, fresh, outage), user_key
+        self._logins = Logins(client, prefix, fresh, outage)
+        self._user_keys = (user_key,) if isinstance(user_key, str) else tuple(user_key)
 
     def open_session(self, app: Flask, request: Request) -> ServerSession:
         sid = request.cookies.get(self.get_cookie_name(app))
         if not sid or (text := self._logins.load(sid)) is None:
             return ServerSession()
         data = self.serializer.loads(text)
-        return ServerSession(data, sid, data.get(self._user_key))
+        session = ServerSession(data, sid, self._user(data))
+        session._loaded_text = text
+        return session
 
     def save_session(self, app: Flask, session: sessions.SessionMixin, response: Response) -> None:
         # Flask also calls this for the error page after `open_session` has failed.
@@ -63,9 +68,11 @@ class SessionInterface(sessions.SessionInterface):
             return
         if session.accessed:
             response.vary.add("Cookie")
-        if session.sid and (
-            not session or session._needs_new_id or session.get(self._user_key) != session._loaded_user
-        ):
+        is_ending = not session or session._needs_new_id
+        if session.sid and (is_ending or self._user(session) != session._loaded_user):
+            # A new id would carry the user past a logout that happened during this request.
+            if not is_ending and session._loaded_user and self._logins.validity(session.sid) is False:
+                return
             self._logins.destroy(session.sid)
             session.sid = None
         if not session:
@@ -80,15 +87,21 @@ class SessionInterface(sessions.SessionInterface):
     def _store(self, app: Flask, session: ServerSession) -> str | None:
         """Saves or renews the session, and returns its id unless it has ended."""
         seconds = app.permanent_session_lifetime.total_seconds()
+        # `session.modified` is set by assigning an equal value, and not by a change in place.
+        text = self.serializer.dumps(dict(session))
+        change = None if text == session._loaded_text else text
+        needs_write = change or session.modified or app.config["SESSION_REFRESH_EACH_REQUEST"]
         if session.sid is None:
             sid = secrets.token_urlsafe(24)
-            self._logins.create(sid, self.serializer.dumps(dict(session)), seconds)
-            session.sid, session._loaded_user, session._needs_new_id = sid, session.get(self._user_key), False
-        elif session.modified or app.config["SESSION_REFRESH_EACH_REQUEST"]:
-            text = self.serializer.dumps(dict(session)) if session.modified else None
-            if not self._logins.update(session.sid, text, seconds):
-                return None
+            self._logins.create(sid, text, seconds)
+            session.sid, session._loaded_user, session._needs_new_id = sid, self._user(session), False
+        elif needs_write and not self._logins.update(session.sid, change, seconds):
+            return None
+        session._loaded_text = text
         return session.sid
+
+    def _user(self, data: dict[str, Any]) -> dict[str, Any]:
+        return {key: data[key] for key in self._user_keys if data.get(key) is not None}
 
     def _cookie(self, app: Flask) -> dict[str, Any]:
         return {
