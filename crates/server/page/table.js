@@ -67,7 +67,9 @@ function createRow(/** @type {Item} */ item) {
   display(item.value);
   input.oninput = () => (input.className = isEdited() ? "edited" : "");
   input.onkeydown = (event) => (event.key === "Escape" ? display(item.value) : onEnter(event, save));
-  remove.onclick = () => confirm(`Remove ${name} on all replicas?`) && write(() => removal(keyType, item), "Removed.");
+  // A field can be removed only as a whole, although each of its types and values has a row.
+  const question = `Remove ${isSet(item.type) ? name : `the field ${field} with all its values`} on all replicas?`;
+  remove.onclick = () => confirm(question) && write(() => removal(keyType, item), "Removed.");
   const labels = [
     element("td", { title: field }, element("bdi", {}, field)),
     element("td", { className: "muted" }, item.type),
