@@ -5,14 +5,15 @@ import os
 import secrets
 from wsgiref.simple_server import make_server
 
-from dayfly.django import get_client
-from dayfly.openfeature import DayflyProvider
 from django.conf import settings
 from django.core.wsgi import get_wsgi_application
 from django.http import HttpRequest, JsonResponse
 from django.urls import path
 from openfeature import api
 from openfeature.evaluation_context import EvaluationContext
+
+from dayfly.django import get_client
+from dayfly.openfeature import DayflyProvider
 
 
 def checkout(request: HttpRequest) -> JsonResponse:
