@@ -131,10 +131,14 @@ export class Transport {
     };
     let error, finding;
     let waiver = new Waiver();
+    // The URLs that have held this best-effort read. Holding it again would only use up the deadline.
+    const held = headers.get(FRESH_HEADER) === "best-effort" ? new Set() : undefined;
     for (let tries = 1, index = this.#current; ; tries++) {
       if (request.stream || request.until || poll) await this.#authorizeWithRetries(headers, left, signal, onRetry);
       else await this.#authorize(headers, left(), signal);
       const url = this.#urls[index];
+      if (held?.has(url)) headers.delete(FRESH_HEADER);
+      else if (held) headers.set(FRESH_HEADER, "best-effort");
       // Another call may have removed lost writes from the session meanwhile.
       const after = this.#attachSession(request);
       // A replica that lacks the session's writes would open the stream and stay silent. A local
@@ -177,10 +181,14 @@ export class Transport {
       // one.
       const mayRenew = request.isResumed && error.status === 401 && typeof this.#options.token === "function";
       if (!result.retry && !mayRenew) break;
+      if (held && result.error.code === "not_yet") {
+        held.add(url);
+        hasWaited ||= deadlineMs - left() >= 1000;
+      }
       const isWaivable = request.isUrgent && after && !this.session.opaque && this.#options.lossTimeoutMs !== Infinity;
       if (isWaivable) waiver.record(url, after, result.error.code, hasWaited);
       const mayWaive = isWaivable && waiver.fitsIn(Math.min(timeoutMs, left()));
-      const needsCheck = after && result.error.code === "not_yet" && !mayWaive;
+      const needsCheck = after && result.error.code === "not_yet" && !mayWaive && !(isWaivable && held && new Waiver().fitsIn(deadlineMs));
       finding = needsCheck ? await this.#losses.check(get, url, after) : undefined;
       if (finding === "lost") throw new DayflyError("session_lost", LOST, { status: 503 });
       if (finding && finding !== "unknown") request.isSessionAhead = finding === "missing";

@@ -63,3 +63,16 @@ test("a fresh read waits for a lagging replica, and a session falls back to the 
   });
   assert.equal(await count, 1);
 });
+
+test("a replica holds a best-effort read only once, even if it lacks the session's writes", async (t) => {
+  const [{ url }, sent] = [await up(t, "--replicas", "1"), []];
+  const lagging = (target, init) => {
+    if (!target.includes("/v1/read")) return fetch(target, init);
+    if (sent.push(init.headers["dayfly-fresh"]) > 1) return fetch(target, init);
+    return Response.json({ error: { code: "not_yet", message: "behind" } }, { status: 503 });
+  };
+  const store = sessionStore(session, new Dayfly(url, { ...LONG_TIMEOUTS, fetch: lagging }));
+  await store.set("a", { cookie: {}, user: "ann" });
+  assert.equal((await store.get("a")).user, "ann");
+  assert.deepEqual(sent, ["best-effort", undefined]);
+});

@@ -123,9 +123,14 @@ class Requester:
         failures: dict[str, Failure] = {}
         index, applied_at, finding = cluster.preferred, None, Finding.UNKNOWN
         fresh, waiver = self.fresh if self.fresh and request.is_data_read else False, Waiver()
-        if fresh:
-            request.headers[FRESH] = "true" if fresh is True else fresh
+        # The URLs that have held a best-effort read. Holding it again would only use up the deadline.
+        held: set[int] = set()
+        began, has_time_to_waive = time.monotonic(), waiver.fits_before(end)
         for count in itertools.count(1):
+            if index in held:
+                request.headers.pop(FRESH, None)
+            elif fresh:
+                request.headers[FRESH] = "true" if fresh is True else fresh
             # Another call may have removed lost writes from the session meanwhile.
             after = self.session.export()
             wait, limit = self._limits(request, max(end - time.monotonic(), 0.001), poll_seconds is not None)
@@ -152,18 +157,21 @@ class Requester:
                 break
             if request.in_doubt:
                 _mark_retry(request)
-            may_waive = False
+            # A fresh read ignores `prefer: wait`.
+            has_waited, may_waive, will_waive = wait > 0 and FRESH not in request.headers, False, False
+            if fresh == "best-effort" and outcome.code == "not_yet":
+                held.add(index)
+                has_waited |= time.monotonic() - began >= 1
             if after and self.is_lenient and cluster.loss_timeout is not None:
-                # A fresh read ignores `prefer: wait`.
-                waiver.record(index, after, outcome.code, has_waited=wait > 0 and not fresh)
-                may_waive = waiver.fits_before(end)
+                waiver.record(index, after, outcome.code, has_waited)
+                may_waive, will_waive = waiver.fits_before(end), bool(held) and has_time_to_waive
             if waiver.attempts == len(cluster.urls):
                 evidence, waiver = waiver, Waiver()
                 if may_waive and (yield from evidence.is_justified(self.losses, end)):
                     self.session._discard(self.session._origins(evidence.token))
                     index = evidence.lagging[0]
                     continue
-            if after and outcome.code == "not_yet" and not may_waive:
+            if after and outcome.code == "not_yet" and not may_waive and not will_waive:
                 found = yield from self.losses.check(self.session, after, index, check_end)
                 if found is Finding.LOST:
                     raise _lost(request)
