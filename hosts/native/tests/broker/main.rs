@@ -85,7 +85,14 @@ fn jwks_is_fetched_with_a_private_certificate_authority_and_without_a_proxy() {
     let url = lines.find_map(|line| Some(format!("https://{}/jwks", line.strip_prefix("ACCEPT ")?))).unwrap();
     let outputs = ["UNUSED", "DAYFLY_CA_FILE", "SSL_CERT_FILE"].map(|variable| {
         let mut doctor = Command::new(env!("CARGO_BIN_EXE_dayfly"));
-        doctor.args(["doctor", "--token-jwks", &url, "--token-issuer=i", "--token-audience=a", "--token-rules=a/"]);
+        doctor.args([
+            "doctor",
+            "--token-jwks",
+            &url,
+            "--token-issuer=i",
+            "--token-audience=a",
+            "--token-rules=read=a/",
+        ]);
         doctor.env_clear().env("HTTPS_PROXY", "http://127.0.0.1:1").env(variable, directory.path().join("ca.pem"));
         text(&doctor.output().unwrap().stdout)
     });
