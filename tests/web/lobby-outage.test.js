@@ -17,6 +17,8 @@ import { installLobby } from "./lobby.js";
 import { freePort } from "./nginx.js";
 
 const SECRET = "made-up secret";
+/** On a busy machine, Express may close an idle connection just as `fetch` reuses it. */
+const NO_REUSE = { connection: "close" };
 const OUTAGE_MS = 60_000;
 const VIEW_EVERY_MS = 50;
 /** One in this many page views also logs a new user in and sends a message. */
@@ -62,10 +64,10 @@ test("the lobby serves every page through a broker outage and the kill of a brok
   const [failures, sent, requests] = [[], [], []];
   async function visit(number) {
     const { url, db, cookie } = servers[Math.floor(number / VIEWS_PER_MESSAGE + number) % 2];
-    const page = await fetch(`${url}/api/me`, { headers: { cookie } });
+    const page = await fetch(`${url}/api/me`, { headers: { ...NO_REUSE, cookie } });
     assert.match(await page.text(), /"name":"reader/);
     if (number % VIEWS_PER_MESSAGE > 0) return;
-    const headers = { cookie: await logIn(db, `writer${number}`), "content-type": "application/json" };
+    const headers = { ...NO_REUSE, cookie: await logIn(db, `writer${number}`), "content-type": "application/json" };
     const posted = await fetch(`${url}/api/messages`, { method: "POST", headers, body: `{"text":"${number}"}` });
     assert.equal(posted.status, 204, await posted.text());
     sent.push(`${number}`);
@@ -85,7 +87,7 @@ test("the lobby serves every page through a broker outage and the kill of a brok
   clearInterval(load);
   await Promise.all(requests);
 
-  t.diagnostic(`${requests.length} page views and ${sent.length} messages`);
+  t.diagnostic(`${requests.length} page views and ${sent.length} messages, of which ${failures.length} failed`);
   assert.deepEqual(failures.slice(0, 3), []);
   assert.ok(sent.length > 10);
   for (const { db } of servers) {
