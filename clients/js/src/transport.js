@@ -188,7 +188,11 @@ export class Transport {
       const isWaivable = request.isUrgent && after && !this.session.opaque && this.#options.lossTimeoutMs !== Infinity;
       if (isWaivable) waiver.record(url, after, result.error.code, hasWaited);
       const mayWaive = isWaivable && waiver.fitsIn(Math.min(timeoutMs, left()));
-      const needsCheck = after && result.error.code === "not_yet" && !mayWaive && !(isWaivable && held && new Waiver().fitsIn(deadlineMs));
+      const needsCheck =
+        after &&
+        result.error.code === "not_yet" &&
+        !mayWaive &&
+        !(isWaivable && held && new Waiver().fitsIn(deadlineMs));
       finding = needsCheck ? await this.#losses.check(get, url, after) : undefined;
       if (finding === "lost") throw new DayflyError("session_lost", LOST, { status: 503 });
       if (finding && finding !== "unknown") request.isSessionAhead = finding === "missing";
