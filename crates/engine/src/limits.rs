@@ -153,7 +153,7 @@ impl Limits {
             // feature that only some builds enable. Setting it explicitly keeps precompiled code
             // compatible between builds.
             .concurrency_support(false)
-            // A backtrace needs only function names. The offsets are an eighth of the compiled file.
+            // A backtrace needs only function names. The offsets are an eighth of the file.
             .generate_address_map(false)
             .wasm_backtrace_max_frames(std::num::NonZeroUsize::new(8));
         config
