@@ -1,4 +1,4 @@
-// SHA-256 (FIPS 180-4). `crypto.subtle` is asynchronous, and missing in pages served over plain HTTP.
+// SHA-256 (FIPS 180-4). `crypto.subtle` is asynchronous, and missing on plain HTTP pages.
 
 /** @type {{initial: Int32Array, rounds: Int32Array} | undefined} */
 let constants;

@@ -131,7 +131,7 @@ export class Transport {
     };
     let error, finding;
     let waiver = new Waiver();
-    // The URLs that have held this best-effort read. Holding it again would only use up the deadline.
+    // The URLs that have held this best-effort read. Holding it again would only waste time.
     const held = headers.get(FRESH_HEADER) === "best-effort" ? new Set() : undefined;
     for (let tries = 1, index = this.#current; ; tries++) {
       if (request.stream || request.until || poll) await this.#authorizeWithRetries(headers, left, signal, onRetry);

@@ -200,14 +200,14 @@ def test_which_hosts_bypass_the_proxy(serve: Serve, monkeypatch: pytest.MonkeyPa
     assert [host for host in direct + others if is_direct(httpx.URL(f"http://{host}:81"))] == direct
 
 
-def test_a_certificate_file_adds_to_the_usual_roots(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_certificate_file_adds_to_the_public_roots(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.delenv("SSL_CERT_FILE", raising=False)
-    usual = len(tls_context().get_ca_certs())
+    public = len(tls_context().get_ca_certs())
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
     with pytest.raises(ValueError, match="SSL_CERT_FILE"):
         tls_context()
     trustme.CA().cert_pem.write_to_path(tmp_path / "ca.pem")
-    assert len(tls_context().get_ca_certs()) == usual + 1
+    assert len(tls_context().get_ca_certs()) == public + 1
 
 
 def test_certificates_are_checked(serve: Serve, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

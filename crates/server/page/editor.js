@@ -98,7 +98,7 @@ export async function follow() {
       showItems((await handle._ask(query, options)).json ?? {}, "");
       for await (const body of handle._watch(query, (json) => json ?? {}, options)) showItems(body, "watching");
     } else {
-      // A key sorts before all longer keys that start with it, so it is the first result if it exists.
+      // A key sorts before all longer keys that start with it, so it comes first if it exists.
       const filter = { type, prefix: key, limit: 1 };
       show(await db.page(filter, options), "");
       for await (const page of db.watch(filter, options)) show(page, "watching");

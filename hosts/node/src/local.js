@@ -71,7 +71,7 @@ export class LocalReplica {
    */
   cached(path, sessionToken, parser) {
     if (this.#isClosed) return undefined;
-    // The cache needs the wall clock anyway. Until that ticks, the monotonic clock need not be read.
+    // The cache needs the wall clock anyway. Until that ticks, skip the monotonic clock.
     const now = Date.now();
     if (now !== this.#turnCheckedAt || ++this.#uncheckedReads > UNCHECKED_READS_MAX) {
       if (this.#overdueTurn()) return undefined;

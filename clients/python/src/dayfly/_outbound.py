@@ -13,7 +13,7 @@ _LOOPBACK = ("127.0.0.0/8", "::1", "::ffff:127.0.0.0/104")
 
 
 def tls_context() -> ssl.SSLContext:
-    """Trusts the usual roots, and also those that the environment names."""
+    """Trusts the public roots, and also those that the environment names."""
     context = httpx.create_ssl_context(trust_env=False)
     for variable, argument in (("SSL_CERT_FILE", "cafile"), ("SSL_CERT_DIR", "capath")):
         if path := os.environ.get(variable):

@@ -123,7 +123,7 @@ class Requester:
         failures: dict[str, Failure] = {}
         index, applied_at, finding = cluster.preferred, None, Finding.UNKNOWN
         fresh, waiver = self.fresh if self.fresh and request.is_data_read else False, Waiver()
-        # The URLs that have held a best-effort read. Holding it again would only use up the deadline.
+        # The URLs that have held a best-effort read. Holding it again would only waste time.
         held: set[int] = set()
         began, has_time_to_waive = time.monotonic(), waiver.fits_before(end)
         for count in itertools.count(1):

@@ -107,7 +107,7 @@ impl Operation {
             }
     }
 
-    /// Adds the items to which the operation gives a value when it is applied to `cell`. Counters
+    /// Adds the items whose value the operation sets when it is applied to `cell`. Counters
     /// are left out.
     pub fn add_written_items(&self, cell: Cell, items: &mut BTreeSet<ItemKey>) {
         match self.parts().0 {

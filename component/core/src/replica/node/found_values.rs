@@ -1,6 +1,6 @@
 //! Broadcasts the values on which a write relies without having written them.
 //!
-//! A write can be acknowledged although no entry of its own holds its value: an equal or winning
+//! A write can be acknowledged although none of its entries holds its value: an equal or winning
 //! value was already there, or the write is a retry and has been overwritten. If that other value
 //! came from a bootstrap or repair, the broker may never have had it, and it could die with the two
 //! replicas that hold it.
