@@ -11,7 +11,7 @@ use crate::command;
 use crate::program::DayflyBinary;
 use crate::pypi::Virtualenv;
 use crate::test_build;
-use crate::toolchain::{TARGET_ADD_LIMIT, ToolchainKind, add_target, has_target, remap_paths};
+use crate::toolchain::{TARGET_ADD_LIMIT, ToolchainKind, add_target, has_target, set_rustflags};
 use crate::workspace::Workspace;
 use crate::zip::{self, ZipEntry};
 
@@ -220,7 +220,7 @@ impl<'a> Packager<'a> {
             .arg(staging_directory);
         build.arg("--target").arg(format!("{}.{}.{}", architecture.target(), GLIBC.0, GLIBC.1));
         // The standard library is precompiled, so it has no source path to remap.
-        remap_paths(&mut build, self.workspace, &[])?;
+        set_rustflags(&mut build, self.workspace, &[], &[])?;
         build
             .env("CARGO_TARGET_DIR", &target)
             // Keep zig's caches out of the user's home directory.

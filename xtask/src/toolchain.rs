@@ -14,6 +14,10 @@ use crate::debian::{Debian, install_line};
 use crate::workspace::{Workspace, cargo_home};
 
 pub const TARGET: &str = "wasm32-unknown-unknown";
+/// Keeps functions with a large stack frame out of line. LLVM otherwise inlines nearly every
+/// function that has one caller. V8 compiles a function on its first call, so Node would then
+/// compile much code that never runs.
+const INLINE_LIMIT: &str = "-Cllvm-args=-inline-max-stacksize=96";
 
 /// The environment variable that forces a [`ToolchainKind`].
 pub const VARIABLE: &str = "DAYFLY_WASM_TOOLCHAIN";
@@ -82,7 +86,7 @@ impl Toolchain {
             Self::Debian(debian) => (debian.cargo(workspace), debian.sources.clone()),
         };
         command.arg(subcommand).args(matches!(self, Self::Debian(_)).then_some("-Zbuild-std=std,panic_abort"));
-        remap_paths(&mut command, workspace, &source)?;
+        set_rustflags(&mut command, workspace, &source, &[INLINE_LIMIT])?;
         command.args(["--target", TARGET]);
         Ok(command)
     }
@@ -112,9 +116,10 @@ impl Toolchain {
     }
 }
 
-/// Configures cargo to remap local paths, which would otherwise be embedded in panic messages.
-/// `source` lists the possible locations of the standard library's source.
-pub fn remap_paths(cargo: &mut Command, workspace: &Workspace, source: &[PathBuf]) -> Result<()> {
+/// Configures cargo to pass `extra` to rustc, and to remap local paths, which would otherwise be
+/// embedded in panic messages. `source` lists the possible locations of the standard library's
+/// source.
+pub fn set_rustflags(cargo: &mut Command, workspace: &Workspace, source: &[PathBuf], extra: &[&str]) -> Result<()> {
     let mut directories = vec![(workspace.root.clone(), "dayfly")];
     // Remap each registry directory, since its name reveals which mirror was used. The directories
     // already exist, because xtask itself has dependencies.
@@ -123,7 +128,7 @@ pub fn remap_paths(cargo: &mut Command, workspace: &Workspace, source: &[PathBuf
         directories.push((registry?.path(), "crates"));
     }
     directories.extend(source.iter().map(|source| (source.clone(), "rust")));
-    let mut flags = Vec::new();
+    let mut flags: Vec<String> = extra.iter().map(ToString::to_string).collect();
     for (from, to) in directories {
         let from = from.to_str().with_context(|| format!("{} is not UTF-8", from.display()))?;
         flags.push(format!("--remap-path-prefix={from}={to}"));
