@@ -95,6 +95,10 @@ fn scope_of(cell: &Cell, element: &[u8]) -> TtlScope {
     TtlScope::of(cell, &target(cell.leaf, element))
 }
 
+fn lifetime_of<'l>(lifetimes: &'l [Lifetime], entry: &ExpiryEntry) -> Option<&'l Lifetime> {
+    lifetimes.iter().find(|it| it.includes(entry.span.born))
+}
+
 impl Store {
     /// Returns the start of the lifetime of an expiry entry.
     fn born_of(&self, entry: EntryRef) -> Option<Timestamp> {
@@ -249,13 +253,16 @@ impl Store {
             claim.is_none() && !is_newer(span.born) && is_older && (expiry.at > self.now() || is_joined(expiry.at))
         };
         let mut ended: Vec<&ExpiryEntry> = metadata.expiry_entries.iter().filter(is_ended).collect();
+        if ended.is_empty() && !ending.has_newer_data {
+            return Vec::new();
+        }
+        let lifetimes = self.lifetimes_of(cell, element);
         // An entry that a newer TTL has overruled applies that TTL to its own values. They need it
         // once it has run out, or if their lifetime was only concurrent with the deleted one.
         let newer = metadata.expiry_entries.iter().filter(|it| is_newer(it.span.born)).map(|it| it.expiry);
         let is_unneeded = |it: &&ExpiryEntry| {
-            let ttl = self.ttl_at(cell, element, it.span.born);
-            let needed = ttl.filter(|ttl| !is_deleted(it) || (!ttl.is_lifted && ttl.at <= self.now()));
-            needed.is_none_or(|ttl| newer.clone().all(|it| it != ttl))
+            let needed = lifetime_of(&lifetimes, it).filter(|own| !is_deleted(it) || own.has_expired(self.now()));
+            needed.is_none_or(|own| newer.clone().all(|it| it != own.expiry))
         };
         ended.retain(is_unneeded);
         let has_newer_data = || {
@@ -264,7 +271,7 @@ impl Store {
                 || self.has_uncovered_entries(cell, element)
         };
         if ending.has_newer_data || (!ended.is_empty() && has_newer_data()) {
-            let overruled = self.overruled_by(cell, element, &ended).chain(ending.overruled).reduce(Overruled::union);
+            let overruled = self.overruled_by(&lifetimes, &ended).chain(ending.overruled).reduce(Overruled::union);
             let older =
                 metadata.expiry_entries.iter().filter(|it| !is_newer(it.span.born) && it.expiry.at <= self.now());
             ended.extend(older.filter(|entry| overruled.is_some_and(|it| it.includes(entry))).filter(is_unneeded));
@@ -306,28 +313,28 @@ impl Store {
         let is_harmful = |old: &ExpiryEntry| {
             (has_newer_data && old.expiry.at > self.now()) || expiry_entries.iter().any(|new| shortens(old, new))
         };
-        let lifetimes = expiry_entries.chunk_by(|one, other| one.span.born == other.span.born);
-        let ended = lifetimes.filter(|all| all.iter().all(is_carried) && all.iter().any(is_harmful));
+        let by_start = expiry_entries.chunk_by(|one, other| one.span.born == other.span.born);
+        let ended = by_start.filter(|all| all.iter().all(is_carried) && all.iter().any(is_harmful));
         let mut ended: Vec<&ExpiryEntry> = ended.flatten().collect();
-        if let Some(overruled) = self.overruled_by(cell, element, &ended).reduce(Overruled::union) {
+        let lifetimes = if ended.is_empty() { Vec::new() } else { self.lifetimes_of(cell, element) };
+        if let Some(overruled) = self.overruled_by(&lifetimes, &ended).reduce(Overruled::union) {
             ended.extend(expiry_entries.iter().filter(|it| it.expiry.at <= self.now() && overruled.includes(it)));
         }
         ended.iter().map(|it| it.dot).collect()
     }
 
     /// Iterates over what each of the `entries` overrules, unless its lifetime has expired.
-    fn overruled_by(&self, cell: &Cell, element: &[u8], entries: &[&ExpiryEntry]) -> impl Iterator<Item = Overruled> {
-        let is_running = |ttl: Expiry| ttl.is_lifted || ttl.at > self.now();
-        let running = entries.iter().filter(move |it| self.ttl_at(cell, element, it.span.born).is_some_and(is_running));
-        running.map(|it| Overruled { span: it.span, stamp: it.expiry.stamp })
+    fn overruled_by(&self, lifetimes: &[Lifetime], entries: &[&ExpiryEntry]) -> impl Iterator<Item = Overruled> {
+        let is_running =
+            |it: &&&ExpiryEntry| lifetime_of(lifetimes, it).is_some_and(|own| !own.has_expired(self.now()));
+        entries.iter().filter(is_running).map(|it| Overruled { span: it.span, stamp: it.expiry.stamp })
     }
 
-    /// Returns the effective TTL of the lifetime that includes `time`.
-    fn ttl_at(&self, cell: &Cell, element: &[u8], time: Timestamp) -> Option<Expiry> {
-        let ttl = |it: &Lifetime| it.includes(time).then_some(it.expiry);
+    /// Returns the lifetimes of an item or a whole key.
+    fn lifetimes_of(&self, cell: &Cell, element: &[u8]) -> Vec<Lifetime> {
         match cell.is_whole_collection(element) {
-            true => self.key_ttl(cell)?.lifetimes().find_map(|it| ttl(&it.lifetime)),
-            false => self.item(cell, element).lifetimes().iter().find_map(ttl),
+            true => self.key_ttl(cell).iter().flat_map(|it| it.lifetimes()).map(|it| it.lifetime.clone()).collect(),
+            false => self.item(cell, element).lifetimes().to_vec(),
         }
     }
 
