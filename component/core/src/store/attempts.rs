@@ -31,8 +31,8 @@ pub(super) struct RetryIndex {
     /// must be checked and undone.
     due: BTreeSet<String>,
     /// Maps the dot of an idempotency record to the first sequence number written by the same
-    /// attempt of the request, and to the request's idempotency key.
-    attempts: BTreeMap<Dot, (u64, String)>,
+    /// attempt of the request, and to the request.
+    attempts: BTreeMap<Dot, (u64, RetriedRequest)>,
     /// For each counter and writer, the idempotency keys of the retried increments, by sequence
     /// number.
     increments: BTreeMap<(Cell, WriterId), BTreeMap<u64, String>>,
@@ -58,7 +58,7 @@ impl Store {
     /// again if one of the attempt's entries is removed or one of its increments is deleted.
     pub fn watch_attempt(&mut self, request: &RetriedRequest, record: Dot, effect: &Effect) {
         let (Effect(dots_before, added), key) = (effect, &request.key);
-        self.retries.attempts.insert(record, (record.seq.0.saturating_sub(*dots_before), key.clone()));
+        self.retries.attempts.insert(record, (record.seq.0.saturating_sub(*dots_before), request.clone()));
         if record != request.first.1 {
             self.retries.overwritten.extend(effect.overwritten().map(|entry| (entry, request.clone())));
         }
@@ -72,6 +72,12 @@ impl Store {
     /// Returns the requests whose retries overwrote any of the given entries.
     pub fn overwriting_retries(&self, entries: RangeInclusive<Overwritten>) -> impl Iterator<Item = &RetriedRequest> {
         self.retries.overwritten.range(entries).map(|(_, request)| request)
+    }
+
+    /// Returns the timestamp of the first attempt, if a known retry wrote `dot`.
+    pub fn first_attempt_of(&self, dot: Dot) -> Option<Stamp> {
+        let (record, RetriedRequest { first: (stamp, first), .. }) = self.retries.attempt_of(dot)?;
+        (record != *first).then_some(*stamp)
     }
 
     /// Updates the retry index for an entry that was inserted, or removed if `is_removed` is set.
@@ -99,6 +105,12 @@ impl Store {
 }
 
 impl RetryIndex {
+    /// Returns the record and the request of the tracked attempt that wrote `dot`.
+    fn attempt_of(&self, dot: Dot) -> Option<(Dot, &RetriedRequest)> {
+        let (record, (first_seq, request)) = self.attempts.range(dot..).next()?;
+        (record.writer == dot.writer && *first_seq <= dot.seq.0).then_some((*record, request))
+    }
+
     fn note(&mut self, cell: &Cell, dot: Dot, payload: &[u8], is_removed: bool) {
         let parse_baseline = || {
             Baseline::parse(payload)
@@ -117,11 +129,7 @@ impl RetryIndex {
                 );
             }
             _ if request::is_cell(cell) => self.forget(dot, payload),
-            _ => {
-                let attempt = self.attempts.range(dot..).next();
-                let attempt = attempt.filter(|(record, (first, _))| record.writer == dot.writer && *first <= dot.seq.0);
-                self.due.extend(attempt.map(|(_, (_, key))| key.clone()));
-            }
+            _ => self.due.extend(self.attempt_of(dot).map(|(_, request)| request.key.clone())),
         }
     }
 

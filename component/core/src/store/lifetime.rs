@@ -180,12 +180,11 @@ impl Lifetime {
         let ignored = ignored.max_by_key(|it| (it.stamp, it.at));
         // The `ignored` TTL does not apply, but the TTLs that it replaced must not come back to
         // shorten one under which the item was written at or after the ignored deadline.
+        let relied_on = self.expiry_entries.iter().filter(|it| ignored.is_some_and(|by| it.span.written >= by.at));
+        let longest = relied_on.map(|it| it.expiry).max_by_key(|it| (it.is_lifted, it.at));
         let is_overruled = |it: &ExpiryEntry| {
-            ignored.is_some_and(|by| {
-                let mut relied_on = self.expiry_entries.iter().filter(|other| other.span.written >= by.at);
-                it.expiry.stamp < by.stamp
-                    && it.span.written < by.at
-                    && relied_on.any(|other| it.expiry.expires_before(other.expiry))
+            ignored.zip(longest).is_some_and(|(by, longest)| {
+                it.expiry.stamp < by.stamp && it.span.written < by.at && it.expiry.expires_before(longest)
             })
         };
         let order = |it: &&ExpiryEntry| {
@@ -226,12 +225,12 @@ impl Lifetime {
     /// Iterates over the TTLs, including overruled ones, that apply to all values of the expiry
     /// entry `entry`, or that can still be applied to them at `now`. There are none if it belongs
     /// to another lifetime.
-    pub fn ttls_around(&self, entry: EntryRef, now: Timestamp) -> impl Iterator<Item = Expiry> + '_ {
+    pub fn ttls_around(&self, entry: EntryRef, now: Timestamp) -> impl Iterator<Item = (Dot, Expiry)> + '_ {
         let born = self.expiry_entries.iter().find(|it| it.entry == entry).map(|it| it.span.born);
         // A TTL with a later start may itself be removed in favour of another such TTL.
         let are_running = self.expiry_entries.iter().all(|it| Some(it.span.born) <= born || now < it.expiry.at);
         let applies = move |it: &&ExpiryEntry| born.is_some_and(|born| it.span.born <= born || are_running);
-        self.expiry_entries.iter().filter(applies).map(|it| it.expiry)
+        self.expiry_entries.iter().filter(applies).map(|it| (it.dot, it.expiry))
     }
 
     /// Iterates over the entries that store the TTLs set during this lifetime.
@@ -530,7 +529,7 @@ impl TtlItem<'_> {
         expiry_entry: EntryRef,
         sets_ttl: bool,
         was_seen: bool,
-        is_substitute: impl Fn(Expiry) -> bool,
+        is_substitute: impl Fn(Dot, Expiry) -> bool,
     ) -> bool {
         let Some((lifetime, own)) = self.expiry_entries().find(|(_, it)| it.entry == expiry_entry) else {
             return false;
@@ -551,7 +550,8 @@ impl TtlItem<'_> {
         // would be left with no deadline at all, and would keep the values forever.
         let others = lifetime.expiry_entries.iter().filter(|other| other.entry != expiry_entry);
         let mut others = others.filter(|other| !may_be_collected(other.expiry, self.store.now()));
-        let is_replaceable = others.any(|other| other.span.born <= own.span.born && is_substitute(other.expiry));
+        let is_replaceable =
+            others.any(|other| other.span.born <= own.span.born && is_substitute(other.dot, other.expiry));
         if own.is_conditional {
             // Its cover stays, and keeps the values in the lifetime.
             return sets_ttl && is_replaceable;

@@ -264,9 +264,12 @@ impl Retried {
                 let may_be_outdated = item
                     .ttl_before(own.stamp)
                     .is_some_and(|it| it.stamp < attempt.effect.replaced_ttl() && it.expires_before(own));
-                let overrules = |other: Expiry| {
+                let overrules = |dot, other: Expiry| {
                     let is_between = self.0[0].stamp < other.stamp && other.precedes(own);
-                    is_between && own.stamp.time() < other.at && !may_be_outdated
+                    is_between
+                        && own.stamp.time() < other.at
+                        && !may_be_outdated
+                        && self.may_yield_to(store, attempt, dot, other)
                 };
                 // A later write that had seen this request's TTL would have replaced an attempt's
                 // expiry entry. If every attempt still has its entry, there was no such write, and
@@ -285,6 +288,14 @@ impl Retried {
         stale
     }
 
+    /// Returns false if `ttl`, in the entry `dot`, was set by the retry of a request that is older
+    /// than this one, or than the TTL that `attempt` replaced. A peer may remove it in favour of
+    /// that replaced TTL, so yielding to it could leave no TTL at all.
+    fn may_yield_to(&self, store: &Store, attempt: &WriteAttempt, dot: Dot, ttl: Expiry) -> bool {
+        let first = store.first_attempt_of(dot).filter(|first| *first < ttl.stamp);
+        first.is_none_or(|first| first >= self.0[0].stamp.max(attempt.effect.replaced_ttl()))
+    }
+
     /// Returns whether the request that wrote `value` has recorded that it overwrote an attempt.
     fn is_overwritten_by(&self, store: &Store, value: Dot, item: &ItemRef<'_>) -> bool {
         let mut later = store.entries_within(value.writer, value.seq.0, u64::MAX).take(RECORD_SEARCH_MAX);
@@ -299,7 +310,8 @@ impl Retried {
     fn undoes_key_ttl(&self, store: &Store, attempt: &WriteAttempt, key: &Cell, entry: EntryRef) -> bool {
         let (Some(ttl), own) = (store.key_ttl(key), Expiry::of_payload(store.payload(entry))) else { return false };
         let ttls = ttl.lifetimes().flat_map(|it| it.lifetime.ttls_around(entry, store.now()));
-        ttls.filter(|it| it.precedes(own)).max_by_key(|it| it.stamp).is_some_and(|other| {
+        let earlier = ttls.filter(|(dot, it)| it.precedes(own) && self.may_yield_to(store, attempt, *dot, *it));
+        earlier.map(|(_, it)| it).max_by_key(|it| it.stamp).is_some_and(|other| {
             let may_be_outdated = other.stamp < attempt.effect.replaced_ttl() && other.expires_before(own);
             self.0[0].stamp < other.stamp
                 && own.stamp.time() < other.at
