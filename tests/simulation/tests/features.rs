@@ -163,6 +163,16 @@ fn deletion_of_a_retried_increment_waits_for_the_bootstrap() {
     assert_seeds_pass(&[10_004_522]);
 }
 
+#[test]
+fn two_retried_expires_do_not_both_yield() {
+    assert_seeds_pass(&[10_009_944]);
+}
+
+#[test]
+fn model_tells_recognized_and_simultaneous_retries_from_others() {
+    assert_seeds_pass(&[14_000_190, 14_000_438]);
+}
+
 /// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
 #[test]
 fn known_fault_folded_amounts_outlive_a_late_ttl() {

@@ -4,6 +4,7 @@
 use anyhow::Result;
 use dayfly_core::cell::DataType;
 use dayfly_core::http::Request;
+use dayfly_core::payload::request::{self, Recorded};
 use serde_json::{Value, json};
 
 use super::item::{ItemEvent, ModelItem, NEVER};
@@ -122,6 +123,7 @@ impl FeatureScenario<'_> {
             http.headers.push(("dayfly-broker".into(), "optional".into()));
             http.headers.push(("idempotency-key".into(), format!("expire-{}", self.rng.below(u64::MAX))));
         }
+        let has_record = self.has_record(node, &http);
         let (response, body) = self.send(node, &http)?;
         let (key, text) = (Some(self.items[item].address.key), String::from_utf8_lossy(&http.body));
         self.note(key, format!("r{} event {id}, request {} {text} -> {body}", node.0, request.id));
@@ -130,7 +132,7 @@ impl FeatureScenario<'_> {
             self.report_violation(Rule::ExpectedStatus, key, &format!("r{} responds with {body}", node.0));
         }
         // An `expire` of a missing key and a recognized retry must have no effect.
-        let is_known = self.members[node.0].known[item].must.has(request.id);
+        let is_known = has_record || self.members[node.0].known[item].must.has(request.id);
         if response.status == 200 && !is_known && (existed || !is_expire) {
             self.report.count(Situation::ExpireRetried, request.id != id);
             self.record_renewal(node, index, &request);
@@ -139,6 +141,16 @@ impl FeatureScenario<'_> {
             }
         }
         self.check_renewed_key(node, index).map(drop)
+    }
+
+    /// Returns whether the replica stores a record of the request's idempotency key. Equal digests
+    /// show that only later, if at all.
+    fn has_record(&self, node: SimNodeId, http: &Request) -> bool {
+        let key = http.headers.iter().find(|(name, _)| name == "idempotency-key");
+        key.zip(self.cluster.node(node).instance.store()).is_some_and(|((_, key), store)| {
+            let mut records = store.find(&request::cell()).into_iter().flat_map(|cell| store.entries(cell));
+            records.any(|it| Recorded::parse(store.payload(it)).is_some_and(|record| record.0 == *key))
+        })
     }
 
     fn record_renewal(&mut self, node: SimNodeId, index: usize, request: &RenewalRequest) {

@@ -85,6 +85,7 @@ pub struct RequestAttempt {
     sent_generation: u64,
     /// Whether the replica was connected to the broker when the request arrived.
     was_connected: bool,
+    arrived_at: u64,
 }
 
 pub fn json_request(method: &str, path: &str, body: &Value) -> Request {
@@ -326,22 +327,23 @@ impl FeatureScenario<'_> {
     }
 
     fn begin_attempt(&mut self, node: SimNodeId, request: usize) -> Result<()> {
-        let was_connected = !self.is_partitioned(node);
-        self.attempt(RequestAttempt { node, request, lease: None, sent_generation: 0, was_connected })
+        let (was_connected, arrived_at) = (!self.is_partitioned(node), self.cluster.now);
+        self.attempt(RequestAttempt { node, request, lease: None, sent_generation: 0, was_connected, arrived_at })
     }
 
-    fn attempt(&mut self, RequestAttempt { node, request, lease, was_connected, .. }: RequestAttempt) -> Result<()> {
+    fn attempt(&mut self, attempt: RequestAttempt) -> Result<()> {
+        let RequestAttempt { node, request, ref lease, .. } = attempt;
         let mut http = self.requests[request].http.clone();
         if !self.attempts_of(request).1.is_empty() {
             http.headers.push(("dayfly-retry".into(), "true".into()));
         }
         // Hosts that need no broker let a cut-off replica apply retries, which creates duplicates.
         http.headers.push(("dayfly-broker".into(), "optional".into()));
-        http.headers.extend(lease.map(|lease| ("dayfly-lease".into(), lease)));
+        http.headers.extend(lease.clone().map(|lease| ("dayfly-lease".into(), lease)));
         let (response, body) = self.send(node, &http)?;
         if let Some(lease) = header(&response, "dayfly-lease") {
             let sent_generation = self.cluster.node(node).timer_generation;
-            self.held.push(RequestAttempt { node, request, lease: Some(lease.into()), sent_generation, was_connected });
+            self.held.push(RequestAttempt { lease: Some(lease.into()), sent_generation, ..attempt });
             return Ok(());
         }
         self.weaken_expired_items();
@@ -358,7 +360,7 @@ impl FeatureScenario<'_> {
             200 | 204 if is_known => {}
             200 | 204 => operations.iter().for_each(|operation| self.record(node, request, operation)),
             503 if code == "not_yet" || code == "no_rights" => {}
-            _ => self.check_rejection(node, request, code, is_known, was_connected)?,
+            _ => self.check_rejection(&attempt, code, is_known)?,
         }
         self.check_deadline_is_ahead(node, operations[0].key, &body);
         operations.iter().try_for_each(|operation| self.read_key(node, operation.key))
@@ -511,14 +513,8 @@ impl FeatureScenario<'_> {
         }
     }
 
-    fn check_rejection(
-        &mut self,
-        node: SimNodeId,
-        request: usize,
-        code: &str,
-        is_known: bool,
-        was_connected: bool,
-    ) -> Result<()> {
+    fn check_rejection(&mut self, attempt: &RequestAttempt, code: &str, is_known: bool) -> Result<()> {
+        let RequestAttempt { node, request, was_connected, arrived_at, .. } = *attempt;
         // Add up the bounded counter amounts that are reserved for decrements with an unknown
         // outcome. This request cannot spend them, so they may justify an `insufficient` error.
         let mut locked = 0;
@@ -549,7 +545,11 @@ impl FeatureScenario<'_> {
         };
         let (item, attempts) = self.attempts_of(request);
         let is_disconnected = !was_connected && self.is_partitioned(node);
-        let is_in_inbox = attempts.any(|it| self.items[item].events[it].delivered_at < self.cluster.now);
+        // An attempt that was applied only after this one arrived is not an earlier one.
+        let is_in_inbox = attempts.any(|it| {
+            let event = &self.items[item].events[it];
+            event.at <= arrived_at && event.delivered_at < self.cluster.now
+        });
         let rule = if attempts.is_empty() || self.is_mixed {
             (!is_justified).then_some(Rule::ExpectedStatus)
         } else if is_known {
