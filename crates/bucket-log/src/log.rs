@@ -341,6 +341,9 @@ impl BucketLog {
                 self.in_doubt = Some(head);
                 self.retry(outcome, now);
             }
+            // Concurrent fetches are one attempt, which ends at their first failure.
+            (Purpose::Fetch(_), ObjectOutcome::Failed(_) | ObjectOutcome::Rejected(_) | ObjectOutcome::Busy)
+                if self.catch_up.target.is_none() => {}
             (_, outcome @ (ObjectOutcome::Failed(_) | ObjectOutcome::Rejected(_) | ObjectOutcome::Busy)) => {
                 self.retry(outcome, now);
             }

@@ -129,3 +129,37 @@ impl BucketLog {
         Ok(batch)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::iter::from_fn;
+    use std::time::Duration;
+
+    use dayfly_driver::Now;
+
+    use super::*;
+    use crate::head::LogLimits;
+    use crate::log::{ATTEMPTS_MAX, LogIdentity};
+    use crate::object::ObjectReply;
+
+    #[test]
+    fn fetches_that_fail_together_count_as_one_attempt() {
+        let segments = (0..8).map(|first| Segment { first, end: first + 1, random: 0, bytes: 1 }).collect();
+        let head = Head { first: 8, segments, ..Head::default() };
+        let mut log = BucketLog::new(LogLimits::default(), Some(LogIdentity { database: 0, version: 0 }), 1);
+        log.read(Duration::ZERO);
+        for attempt in 1..=ATTEMPTS_MAX {
+            let time = Duration::from_secs(attempt.into());
+            let now = Now { steady: time, wall: time };
+            // First the head is read, and then its segments.
+            for outcome in [ObjectOutcome::Done("1".into(), head.encode()), ObjectOutcome::Failed("reset".into())] {
+                for event in from_fn(|| log.next(now)).collect::<Vec<_>>() {
+                    let LogEvent::Request(id, _) = event else { panic!("unexpected {event:?}") };
+                    log.complete(id, ObjectReply { outcome: outcome.clone(), date_ms: None }, now);
+                }
+            }
+            let has_failed = matches!(log.next(now), Some(LogEvent::Failed(_)));
+            assert_eq!(has_failed, attempt == ATTEMPTS_MAX, "attempt {attempt}");
+        }
+    }
+}
