@@ -13,6 +13,7 @@ const TOO_STALE: &str = "the replica's data may be older than max-staleness-ms a
 const TOO_MANY_WAITING: &str = "the broker is not confirming writes, and too many are waiting for it; nothing was \
     applied: try again later, or send `prefer: confirm=best-effort`";
 const UNREAD: &str = "the replica could not read its bucket in time";
+const EXPORT_PATH: &str = "/v1/export";
 
 /// How a host passes a request to its driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +33,7 @@ impl Queueing {
             let waits = || rules.for_write(headers).is_ok_and(|it| it.broker == BrokerWait::Fully);
             return if rules.is_bucket_only && !waits() { Self::Polled(Recency::Bounded) } else { Self::Write };
         }
-        if rules.is_bucket_only && path == "/v1/export" {
+        if rules.is_bucket_only && path == EXPORT_PATH {
             return Self::Polled(Recency::Latest);
         }
         let may_be_stale = may_be_stale(method, path, headers);
@@ -82,7 +83,8 @@ pub fn admit<H: Host>(
     headers: &mut Vec<(String, String)>,
     now: impl FnOnce() -> Now,
 ) -> Result<Confirmation, HostError> {
-    if driver.is_unloaded() && path != "/v1/status" {
+    // An idle replica's copy can be of any age, so a backup must not fall back to it.
+    if (driver.is_unloaded() && path != "/v1/status") || (path == EXPORT_PATH && driver.has_missed_poll()) {
         return Err(HostError::no_replica(UNREAD));
     }
     if is_read(method, path) {

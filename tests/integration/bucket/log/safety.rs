@@ -58,7 +58,7 @@ fn killing_all_replicas_during_compaction_loses_no_acknowledged_write() -> Resul
 
 #[test]
 #[ignore = "needs SeaweedFS and the packaged hosts: cargo xtask test --ci"]
-fn faults_are_retried_and_an_outage_refuses_writes() -> Result<()> {
+fn faults_are_retried_and_an_outage_refuses_writes_and_exports() -> Result<()> {
     BucketHost::on_each(|host, cluster| {
         let deployment = cluster.start(host, &[])?;
         let url = &deployment.url;
@@ -70,6 +70,7 @@ fn faults_are_retried_and_an_outage_refuses_writes() -> Result<()> {
 
         cluster.proxy.inject("", repeat_n(S3Fault::Status(500, "InternalError"), 10_000));
         expect(&increment(url)?, 503, "")?;
+        expect(&read(url, "/v1/export")?, 503, "no_replica")?;
         cluster.proxy.clear();
         await_that("the host recovers", || Ok(read_fresh(url, VISITS)?.status == 200))?;
         expect(&read_fresh(&cluster.start(BucketHost::Node, &[])?.url, VISITS)?, 200, "\"value\":5")
