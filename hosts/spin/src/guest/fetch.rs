@@ -34,10 +34,10 @@ async fn exchange(Fetch { method, url, headers, body, read_bytes, .. }: Fetch) -
     // The SDK spawns a task to write the body. Its executor starts that only after another event.
     let (response, ()) = join(spin_sdk::http::send(request), yield_async()).await;
     let response = response.map_err(|error| match error {
-        // The bucket is always allowed, so a GET is for the identity provider's keys.
-        ErrorCode::HttpRequestDenied if method == "GET" => {
-            "Spin denied the request: set jwks_address to the URL's host".to_owned()
-        }
+        ErrorCode::HttpRequestDenied if method == "GET" => format!(
+            "Spin does not allow requests to {host}: add it to allowed_outbound_hosts, or to the variable \
+             jwks_address if it serves a JWKS"
+        ),
         ErrorCode::HttpRequestDenied => format!(
             "Spin does not allow requests to {host}: add it to the variable trigger_address, or to \
              allowed_outbound_hosts"
