@@ -173,6 +173,11 @@ fn model_tells_recognized_and_simultaneous_retries_from_others() {
     assert_seeds_pass(&[14_000_190, 14_000_438]);
 }
 
+#[test]
+fn token_of_a_read_covers_the_writes_that_are_withheld_after_an_outage() {
+    assert_seeds_pass(&[15_002_959]);
+}
+
 /// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
 #[test]
 fn known_fault_folded_amounts_outlive_a_late_ttl() {

@@ -41,7 +41,7 @@ pub fn token<'k>(
             let dot = store.dot(entry);
             // Listing a dot in the token claims that the client also saw all earlier dots of that
             // writer. So leave out any dot whose predecessors have not all arrived.
-            if !observed.covers(dot) && store.has_seen_up_to(dot.writer, dot.seq) {
+            if !observed.covers(dot) && store.has_applied_up_to(dot) {
                 observed.writers.insert(dot.writer, dot.seq);
             }
             let is_total = cell.leaf.is_counter() && store.entry_of_writer(found, dot.writer) == Some(entry);

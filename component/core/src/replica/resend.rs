@@ -122,6 +122,7 @@ impl UnsentWrites {
             }
         }
         node.store.forget_removals(&dots);
+        node.store.late_writes.withheld.extend(&dots);
         (node.writer.id, node.recent_roots) = (None, RecentRoots::default());
     }
 
@@ -144,6 +145,7 @@ impl UnsentWrites {
     /// Joins and sends the writes. `lost_writes` writes again those whose writer has been folded.
     pub fn resend(&mut self, node: &mut Node, lost_writes: &mut LostWrites, turn: &mut Turn<'_>) {
         node.outbox.drop_withheld();
+        node.store.late_writes.withheld = DotSet::default();
         let mut writes = Vec::new();
         for UnsentWrite { kind, write, mut delta } in self.writes.drain(..) {
             spare_folded_totals(&node.store, &mut delta);

@@ -54,9 +54,23 @@ pub struct LateWrites {
     /// The entries of the writes in `dots` that folding has removed from the local store, saved so
     /// that they can be reapplied.
     pub dropped: Vec<(Dot, Cell, Payload)>,
+    /// The dots of the withheld writes whose removals the store has forgotten until they are sent.
+    pub withheld: DotSet,
 }
 
 impl Store {
+    /// Returns whether reads reflect `dot` and all earlier dots of its writer. A forgotten removal
+    /// leaves a gap in the causal context, but hides no write.
+    pub fn has_applied_up_to(&self, Dot { writer, seq }: Dot) -> bool {
+        self.has_seen_up_to(writer, seq)
+            || self
+                .late_writes
+                .withheld
+                .of(writer)
+                .zip(self.seen(writer))
+                .is_some_and(|(withheld, seen)| Intervals::span(1, seq.0).subtract(&seen).subtract(withheld).is_empty())
+    }
+
     /// Returns the state of folding as of the last call to [`Self::apply_fold_state`].
     pub fn fold_state(&self) -> &FoldState {
         &self.retired.fold_state
