@@ -545,11 +545,8 @@ impl FeatureScenario<'_> {
         };
         let (item, attempts) = self.attempts_of(request);
         let is_disconnected = !was_connected && self.is_partitioned(node);
-        // An attempt that was applied only after this one arrived is not an earlier one.
-        let is_in_inbox = attempts.any(|it| {
-            let event = &self.items[item].events[it];
-            event.at <= arrived_at && event.delivered_at < self.cluster.now
-        });
+        // A replica reads its inbox up to the request's arrival. No wait could cover later frames.
+        let is_in_inbox = attempts.any(|it| self.items[item].events[it].delivered_at < arrived_at);
         let rule = if attempts.is_empty() || self.is_mixed {
             (!is_justified).then_some(Rule::ExpectedStatus)
         } else if is_known {
