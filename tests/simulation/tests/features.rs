@@ -178,6 +178,11 @@ fn token_of_a_read_covers_the_writes_that_are_withheld_after_an_outage() {
     assert_seeds_pass(&[15_002_959]);
 }
 
+#[test]
+fn item_that_is_deleted_and_recreated_within_a_millisecond_keeps_its_new_ttl() {
+    assert_seeds_pass(&[16_002_555]);
+}
+
 /// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
 #[test]
 fn known_fault_folded_amounts_outlive_a_late_ttl() {

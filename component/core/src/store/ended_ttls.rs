@@ -165,7 +165,7 @@ impl Store {
     }
 
     /// Returns whether the lifetime that began at `born` is known to have been deleted.
-    pub(super) fn has_seen_deleted(&self, cell: &Cell, element: &[u8], born: Timestamp) -> bool {
+    pub fn has_seen_deleted(&self, cell: &Cell, element: &[u8], born: Timestamp) -> bool {
         let item = scope_of(cell, element);
         self.ended_ttls.ended.get(&item).is_some_and(|it| it.deleted.contains(&born))
             || self.tombstones(item).iter().any(|(_, it)| it.ttl.born == born)

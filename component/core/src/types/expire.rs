@@ -72,7 +72,8 @@ fn item(write: &mut Write<'_>, cell: &Cell, element: &[u8], ttl: TtlSpec, stamp:
     // Corrective writes cover the rest. List the newest writers, since folding keeps their totals.
     dots.sort_unstable_by_key(|dot| std::cmp::Reverse(dot.writer.rank()));
     dots.truncate(COVER_DOTS_MAX);
-    let (span, expiry) = (expiry::span_of_expire(item.current(), store.now()), ttl.expiry_after(former, stamp));
+    let (span, expiry) =
+        (expiry::span_of_expire(store, (cell, element), item.current()), ttl.expiry_after(former, stamp));
     let replaced = item.metadata_replaced_by(&dots);
     former.into_iter().for_each(|former| write.note_replaced_ttl(former.stamp));
     write.drop_entries(replaced);

@@ -121,16 +121,28 @@ pub(super) fn current_expiry(store: &Store, item: &TtlItem<'_>, cell: &Cell) -> 
     governing_lifetime(store, item, cell).map(|lifetime| lifetime.expiry)
 }
 
-/// Returns the span to store with a write at `now`. The write continues the `current` lifetime, or
-/// starts a new one if there is none.
-pub(super) fn span_of_write(current: Option<&Lifetime>, now: Timestamp) -> LifetimeSpan {
-    let span = current.map_or(LifetimeSpan { born: now, written: now }, |lifetime| lifetime.span);
-    LifetimeSpan { written: span.written.max(now), ..span }
+/// Returns the span to store with a write to an item or a whole key. The write continues the
+/// `current` lifetime, or starts a new one if there is none.
+pub(super) fn span_of_write(
+    store: &Store,
+    (cell, element): (&Cell, &[u8]),
+    current: Option<&Lifetime>,
+) -> LifetimeSpan {
+    if let Some(&Lifetime { span, .. }) = current {
+        return LifetimeSpan { written: span.written.max(store.now()), ..span };
+    }
+    // Tombstones identify a lifetime by its start, so it must differ from that of a deleted one.
+    let mut born = store.now();
+    while store.has_seen_deleted(cell, element, born) {
+        born = born.plus_ms(1);
+    }
+    LifetimeSpan { born, written: born }
 }
 
 /// Like [`span_of_write`], but a renewal never looks like the lifetime's first TTL.
-pub(super) fn span_of_expire(current: Option<&Lifetime>, now: Timestamp) -> LifetimeSpan {
-    span_of_write(current, current.map_or(now, |it| now.max(it.span.born.plus_ms(1))))
+pub(super) fn span_of_expire(store: &Store, item: (&Cell, &[u8]), current: Option<&Lifetime>) -> LifetimeSpan {
+    let span = span_of_write(store, item, current);
+    LifetimeSpan { written: span.written.max(span.born.plus_ms(current.is_some().into())), ..span }
 }
 
 /// Returns the TTL that records a write after a deadline. It means "never expires" and has
@@ -167,7 +179,7 @@ pub fn write_item(
     let (item, now) = (store.item(cell, element), store.now());
     let has_spans = store.ttl_format == TtlFormat::Generations || item.has_spans();
     let current = item.current().map(|lifetime| (lifetime.span, lifetime.expiry));
-    let span = span_of_write(item.current(), now);
+    let span = span_of_write(store, (cell, element), item.current());
     let conditional: Vec<_> = item.current().into_iter().flat_map(Lifetime::conditional_dots).collect();
     // For types whose value combines several entries, such as counters, keep the expired entries: a
     // peer may have extended their TTL, and they would then count again.

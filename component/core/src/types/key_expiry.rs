@@ -37,7 +37,7 @@ pub fn expire(write: &mut Write<'_>, key: &Cell, ttl: TtlSpec, stamp: Stamp) -> 
     if !ttl.replaces(former) || !exists(store, key, current) {
         return Ok(());
     }
-    let span = expiry::span_of_expire(current.map(|it| &it.lifetime), store.now());
+    let span = expiry::span_of_expire(store, (key, &[]), current.map(|it| &it.lifetime));
     former.into_iter().for_each(|former| write.note_replaced_ttl(former.stamp));
     replace_metadata(write, key, ttl.expiry_after(former, stamp), span)
 }
@@ -76,7 +76,8 @@ pub fn write_contents(
     }
     let unbounded = (!ttl.ended.is_empty()).then(|| expiry::unbounded(stamp));
     let Some(expiry) = current.map(|it| it.lifetime.expiry).or(unbounded) else { return Ok(()) };
-    let (span, writer) = (expiry::span_of_write(current.map(|it| &it.lifetime), write.store().now()), write.writer());
+    let (span, writer) =
+        (expiry::span_of_write(write.store(), (key, &[]), current.map(|it| &it.lifetime)), write.writer());
     deadlines.iter().filter(|dot| dot.writer == writer).for_each(|dot| write.drop_dot(*dot));
     write.put(&key.expiry(), &expiry.conditional_payload(span, key.leaf, &[]))?;
     if deadlines.len() > EXPIRY_ENTRIES_MAX { replace_metadata(write, key, expiry, span) } else { Ok(()) }
