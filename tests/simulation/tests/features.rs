@@ -183,6 +183,11 @@ fn item_that_is_deleted_and_recreated_within_a_millisecond_keeps_its_new_ttl() {
     assert_seeds_pass(&[16_002_555]);
 }
 
+#[test]
+fn deleting_a_retry_ends_the_ttl_that_the_first_attempt_had_inherited() {
+    assert_seeds_pass(&[16_008_727]);
+}
+
 /// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
 #[test]
 fn known_fault_folded_amounts_outlive_a_late_ttl() {

@@ -337,6 +337,10 @@ impl ItemChecker<'_> {
                 let is_carrier = |it| it != write && self.event(it).seen.may.has(ttl);
                 let may_have_ttl =
                     if ttl == write { (seen.may & self.item.writes).any(is_carrier) } else { seen.may.has(ttl) };
+                // The removal of one attempt applies to the others, with their TTL (retry rule 3).
+                let has_carrying_twin = |it| (self.attempts(it) - seen.may).any(is_carrier);
+                let may_have_ttl =
+                    may_have_ttl || (ttl != write && (seen.may & self.item.writes).any(has_carrying_twin));
                 may_have_ttl && (!seen.must.has(write) || may_be_unobserved)
             });
         self.item.deadline(ttl) <= self.clock
