@@ -188,6 +188,11 @@ fn deleting_a_retry_ends_the_ttl_that_the_first_attempt_had_inherited() {
     assert_seeds_pass(&[16_008_727]);
 }
 
+#[test]
+fn key_that_a_late_deadline_hides_for_a_moment_keeps_its_ttl() {
+    assert_seeds_pass(&[17_009_527]);
+}
+
 /// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
 #[test]
 fn known_fault_folded_amounts_outlive_a_late_ttl() {

@@ -135,12 +135,14 @@ impl Store {
             if born.is_some() && !state.has_expired_items {
                 self.expiring_keys.maybe_orphaned.insert((key.clone(), Vec::new()));
             }
+            // Values that an earlier deadline has just hidden are not deleted, and may yet return.
+            let hides_more = ttl.hidden.dots().any(|dot| !state.hidden.includes(dot));
             if state.hidden != ttl.hidden {
                 state.hidden = ttl.hidden.clone();
                 self.report_contents(&key);
             }
             let is_void = |born: &Timestamp| !ttl.lifetimes().any(|it| it.lifetime.includes(*born));
-            if let Some(former) = former.filter(|born| ttl.current.is_none() && is_void(born)) {
+            if let Some(former) = former.filter(|born| ttl.current.is_none() && !hides_more && is_void(born)) {
                 self.note_emptied_key(&key, former);
             }
             if let Some(born) = born {
