@@ -170,7 +170,7 @@ fn two_retried_expires_do_not_both_yield() {
 
 #[test]
 fn model_tells_recognized_and_simultaneous_retries_from_others() {
-    assert_seeds_pass(&[14_000_190, 14_000_438]);
+    assert_seeds_pass(&[14_000_190, 14_000_438, 18_005_330]);
 }
 
 #[test]

@@ -211,7 +211,7 @@ impl<'i> ItemChecker<'i> {
                 write_states.expired |= this;
             } else if removed.contains(attempts)
                 || (is_deduplicated
-                    && (attempts & removed).any(|it| !self.event(it).may_be_redundant)
+                    && (attempts & removed).any(|it| !self.event(it).may_be_redundant && !self.seems_reordered(it))
                     && !(attempts - removed).any(|it| self.may_have_replaced_newer(it)))
             {
                 write_states.removed |= this;
@@ -226,6 +226,18 @@ impl<'i> ItemChecker<'i> {
             }
         }
         write_states
+    }
+
+    /// Returns whether the request that overwrote `write` has an attempt that clock skew dates
+    /// before it. Replicas cannot tell this from the late retry of an older request.
+    fn seems_reordered(&self, write: usize) -> bool {
+        let is_dated_before = |other| self.attempts(write).all(|it| self.event(other).clock < self.event(it).clock);
+        let overwrites = (self.item.writes & self.known.may) - self.attempts(write);
+        overwrites.any(|by| {
+            self.is_first_attempt(by)
+                && self.may_erase(by, write)
+                && (self.attempts(by) - EventSet::of(by)).any(is_dated_before)
+        })
     }
 
     /// Returns whether `attempt` may have overwritten a value that an earlier attempt of the same
