@@ -193,6 +193,11 @@ fn key_that_a_late_deadline_hides_for_a_moment_keeps_its_ttl() {
     assert_seeds_pass(&[17_009_527]);
 }
 
+#[test]
+fn record_that_overtakes_its_increment_is_not_taken_for_a_deletion() {
+    assert_seeds_pass(&[18_009_185]);
+}
+
 /// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
 #[test]
 fn known_fault_folded_amounts_outlive_a_late_ttl() {

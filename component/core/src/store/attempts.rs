@@ -36,6 +36,8 @@ pub(super) struct RetryIndex {
     /// For each counter and writer, the idempotency keys of the retried increments, by sequence
     /// number.
     increments: BTreeMap<(Cell, WriterId), BTreeMap<u64, String>>,
+    /// The retried increments whose record has arrived first, with their counter and key.
+    in_transit: BTreeMap<Dot, (Cell, String)>,
     /// Maps each entry that a retry has overwritten to the retried request.
     overwritten: BTreeMap<Overwritten, RetriedRequest>,
     /// Counter totals that may have been partly deleted, and must be checked against `increments`.
@@ -63,10 +65,21 @@ impl Store {
             self.retries.overwritten.extend(effect.overwritten().map(|entry| (entry, request.clone())));
         }
         for (counter, seq) in added.iter().filter_map(|added| Some((added.counter()?, added.dot(record).seq.0))) {
-            if seq > self.deleted_up_to(&counter, record.writer) {
+            let increment = Dot { seq: Seq(seq), ..record };
+            if self.is_in_transit(&counter, increment) {
+                self.retries.in_transit.insert(increment, (counter, key.clone()));
+            } else if seq > self.deleted_up_to(&counter, record.writer) {
                 self.retries.increments.entry((counter, record.writer)).or_default().insert(seq, key.to_owned());
             }
         }
+    }
+
+    /// Returns whether neither an increment nor its removal has arrived, nor any total of its
+    /// writer. Repair can deliver a request's record without them.
+    pub fn is_in_transit(&self, counter: &Cell, increment: Dot) -> bool {
+        !self.has_seen(increment)
+            && !self.is_retired(increment.writer)
+            && self.deleted_up_to(counter, increment.writer) == u64::MAX
     }
 
     /// Returns the requests whose retries overwrote any of the given entries.
@@ -99,6 +112,13 @@ impl Store {
             if keys.is_empty() {
                 self.retries.increments.remove(&total);
             }
+        }
+        if !self.retries.in_transit.is_empty() {
+            let mut awaited = std::mem::take(&mut self.retries.in_transit);
+            let arrived = awaited.extract_if(.., |dot, (counter, _)| !self.is_in_transit(counter, *dot));
+            let keys: Vec<String> = arrived.map(|(_, (_, key))| key).collect();
+            self.retries.due.extend(keys);
+            self.retries.in_transit = awaited;
         }
         std::mem::take(&mut self.retries.due)
     }
@@ -142,6 +162,7 @@ impl RetryIndex {
             self.overwritten.remove(&entry);
         }
         for (counter, seq) in effect.1.iter().filter_map(|added| Some((added.counter()?, added.dot(record).seq.0))) {
+            self.in_transit.remove(&Dot { seq: Seq(seq), ..record });
             let total = (counter, record.writer);
             if self.increments.get_mut(&total).is_some_and(|keys| keys.remove(&seq).is_some() && keys.is_empty()) {
                 self.increments.remove(&total);

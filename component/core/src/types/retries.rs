@@ -59,6 +59,8 @@ enum IncrementState {
     /// Folding has merged the increment into a sum over dead writers, so it can no longer be
     /// cancelled.
     Folded,
+    /// Only its record has arrived so far.
+    InTransit,
     Deleted,
 }
 
@@ -130,6 +132,8 @@ fn increment_state(store: &Store, counter: &Cell, increment: Dot) -> IncrementSt
         if store.has_repeat(counter, increment) { IncrementState::Cancelled } else { IncrementState::Counting }
     } else if store.effective_sums(counter).iter().any(|sum| sum.covers(increment.writer)) {
         IncrementState::Folded
+    } else if store.is_in_transit(counter, increment) {
+        IncrementState::InTransit
     } else {
         IncrementState::Deleted
     }
@@ -353,7 +357,7 @@ impl Retried {
         for attempt in self.by_precedence(store) {
             for (counter, increment) in attempt.increments() {
                 let state = increment_state(store, &counter, increment.up_to);
-                if state != IncrementState::Folded || !attempt.is_late(store) {
+                if state != IncrementState::InTransit && (state != IncrementState::Folded || !attempt.is_late(store)) {
                     by_counter.entry(counter.base()).or_default().push((counter, increment, state));
                 }
             }
