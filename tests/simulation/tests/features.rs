@@ -205,3 +205,11 @@ fn known_fault_folded_amounts_outlive_a_late_ttl() {
     println!("{report}");
     assert_eq!(report.violations.len(), 1, "the known fault has changed");
 }
+
+/// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
+#[test]
+fn known_fault_expired_amounts_show_until_repair() {
+    let report = run_seeds(18_009_310..18_009_311, None);
+    println!("{report}");
+    assert_eq!(report.violations.len(), 1, "the known fault has changed");
+}
