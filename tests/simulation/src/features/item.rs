@@ -229,7 +229,7 @@ impl<'i> ItemChecker<'i> {
     }
 
     /// Returns whether the request that overwrote `write` has an attempt that clock skew dates
-    /// before it. Replicas cannot tell this from the late retry of an older request.
+    /// before it. Replicas cannot distinguish this from the late retry of an older request.
     fn seems_reordered(&self, write: usize) -> bool {
         let is_dated_before = |other| self.attempts(write).all(|it| self.event(other).clock < self.event(it).clock);
         let overwrites = (self.item.writes & self.known.may) - self.attempts(write);
