@@ -198,6 +198,11 @@ fn record_that_overtakes_its_increment_is_not_taken_for_a_deletion() {
     assert_seeds_pass(&[18_009_185]);
 }
 
+#[test]
+fn values_of_a_retried_expire_follow_a_ttl_that_turns_out_to_be_shortened() {
+    assert_seeds_pass(&[19_000_923]);
+}
+
 /// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
 #[test]
 fn known_fault_folded_amounts_outlive_a_late_ttl() {

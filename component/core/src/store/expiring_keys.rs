@@ -6,9 +6,10 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use super::key_lifetime::{DotBounds, KeyLifetime, KeyTtl};
+use super::key_lifetime::{DotBounds, KeyLifetime, KeyTtl, bounds_of};
 use super::survivors::SurvivorIndex;
 use super::{EntryRef, ItemKey, Store};
+use crate::ids::dot::Dot;
 use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{is_key_metadata, target};
@@ -22,7 +23,7 @@ pub(super) struct ExpiringKeys {
     cached: RefCell<Option<(NameAndType, Rc<KeyTtl>)>>,
     /// The keys to review, each with its changed items.
     changed: BTreeMap<NameAndType, BTreeSet<ItemKey>>,
-    /// The entries that belong to no lifetime, and the time at which they were found.
+    /// The entries that belong to no lifetime, and a time by which they had been written.
     uncovered: BTreeMap<Cell, (Timestamp, DotBounds)>,
     /// The reviewed keys whose TTL may have been orphaned (`orphaned_ttls.rs`).
     maybe_orphaned: BTreeSet<ItemKey>,
@@ -39,6 +40,8 @@ struct ExpiringKey {
     /// Bounds below which the key has no value, so that a void TTL causes only one scan.
     vacant: RefCell<DotBounds>,
     survivors: SurvivorIndex,
+    /// The entries whose TTL was withdrawn since the last review, and by when they were written.
+    released: (Timestamp, DotBounds),
 }
 
 impl ExpiringKeys {
@@ -118,6 +121,20 @@ impl Store {
         }
     }
 
+    /// Notes that the expiry entry `dot` is about to be removed in favour of another TTL. If that
+    /// TTL then turns out to have been shortened, the values must still count as written before.
+    pub fn note_withdrawn_ttl(&mut self, dot: Dot) {
+        let entry = self.entries_within(dot.writer, dot.seq.0, dot.seq.0).find(|it| self.is_key_metadata(*it));
+        let Some(id) = entry.map(|it| name_and_type(self.cell_of(it))) else { return };
+        let metadata = self.ttl_metadata(&Cell::of_key(&id.0, id.1), &[]);
+        let span = metadata.expiry_entries.iter().find(|it| it.dot == dot).map(|it| it.span);
+        if let Some((span, state)) = span.zip(self.expiring_keys.states.get_mut(&id)) {
+            let (written, bounds) = &mut state.released;
+            *written = span.written.max(*written);
+            bounds.extend(bounds_of(&metadata, |time| time == span.born).dots());
+        }
+    }
+
     /// Examines the keys with a TTL that have changed or expired since the last call.
     pub fn review_expiring_keys(&mut self) {
         while let Some((id, items)) = self.expiring_keys.changed.pop_first() {
@@ -131,6 +148,7 @@ impl Store {
             state.survivors.keep_for(&ttl.hidden);
             gone.into_iter().for_each(|(cell, _)| state.survivors.note_gone(cell));
             let former = std::mem::replace(&mut state.born, born);
+            let (written, released) = std::mem::take(&mut state.released);
             state.has_expired_items &= former == born;
             if born.is_some() && !state.has_expired_items {
                 self.expiring_keys.maybe_orphaned.insert((key.clone(), Vec::new()));
@@ -150,10 +168,10 @@ impl Store {
                     true => self.contents(&key).map(|entry| self.dot(entry)).collect(),
                     false => items.iter().flat_map(|it| self.entries_of_item(it)).map(|it| self.dot(it)).collect(),
                 };
-                let time = born.max(self.now());
                 for dot in candidates.dots().filter(|dot| !ttl.covers(*dot)) {
-                    let (found_at, bounds) = self.expiring_keys.uncovered.entry(key.clone()).or_default();
-                    *found_at = time;
+                    let time = born.max(if released.includes(dot) { written.min(self.now()) } else { self.now() });
+                    let (written_by, bounds) = self.expiring_keys.uncovered.entry(key.clone()).or_default();
+                    *written_by = time.max(*written_by);
                     bounds.extend([dot]);
                     // A resent frame can show a value before the expiry entry that bounds it, so
                     // only a lifetime that has just arrived is certain to be unknown to the writer.
@@ -181,7 +199,7 @@ impl Store {
         !self.expiring_keys.uncovered.is_empty()
     }
 
-    /// Takes the entries that must be made to expire with their key, and when they were found.
+    /// Takes the entries that must be made to expire with their key, and by when they were written.
     pub fn take_uncovered_keys(&mut self) -> BTreeMap<Cell, (Timestamp, DotBounds)> {
         std::mem::take(&mut self.expiring_keys.uncovered)
     }

@@ -200,7 +200,7 @@ impl Store {
 }
 
 /// Returns the bounds in the metadata entries whose lifetime began at a selected time.
-fn bounds_of(metadata: &TtlMetadata, is_selected: impl Fn(Timestamp) -> bool) -> DotBounds {
+pub(super) fn bounds_of(metadata: &TtlMetadata, is_selected: impl Fn(Timestamp) -> bool) -> DotBounds {
     let own = metadata.expiry_entries.iter().filter(|it| is_selected(it.span.born)).map(|it| it.dot);
     let covers = metadata.covers.iter().filter(|(_, cover)| is_selected(cover.time));
     own.chain(covers.flat_map(|(_, cover)| cover.dots.iter().copied())).collect()

@@ -173,7 +173,9 @@ impl Retried {
     /// Removes the values and deadlines that must not outlive those of another attempt.
     pub fn remove_stale(&self, store: &mut Store) {
         store.remove_locally(self.stale_values(store));
-        store.remove_locally(self.stale_expiry_entries(store));
+        let ttls = self.stale_expiry_entries(store);
+        ttls.dots().for_each(|dot| store.note_withdrawn_ttl(dot));
+        store.remove_locally(ttls);
     }
 
     /// Returns the requests with idempotency key `key` that were applied more than once.
