@@ -64,8 +64,8 @@ impl Store {
         if record != request.first.1 {
             self.retries.overwritten.extend(effect.overwritten().map(|entry| (entry, request.clone())));
         }
-        for (counter, seq) in added.iter().filter_map(|added| Some((added.counter()?, added.dot(record).seq.0))) {
-            let increment = Dot { seq: Seq(seq), ..record };
+        for (counter, increment) in added.iter().filter_map(|added| Some((added.counter()?, added.dot(record)))) {
+            let seq = increment.seq.0;
             if self.is_in_transit(&counter, increment) {
                 self.retries.in_transit.insert(increment, (counter, key.clone()));
             } else if seq > self.deleted_up_to(&counter, record.writer) {
@@ -161,9 +161,9 @@ impl RetryIndex {
         for entry in effect.overwritten() {
             self.overwritten.remove(&entry);
         }
-        for (counter, seq) in effect.1.iter().filter_map(|added| Some((added.counter()?, added.dot(record).seq.0))) {
-            self.in_transit.remove(&Dot { seq: Seq(seq), ..record });
-            let total = (counter, record.writer);
+        for (counter, increment) in effect.1.iter().filter_map(|added| Some((added.counter()?, added.dot(record)))) {
+            self.in_transit.remove(&increment);
+            let (total, seq) = ((counter, record.writer), increment.seq.0);
             if self.increments.get_mut(&total).is_some_and(|keys| keys.remove(&seq).is_some() && keys.is_empty()) {
                 self.increments.remove(&total);
             }

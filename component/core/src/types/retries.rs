@@ -387,6 +387,11 @@ impl Retried {
     /// so its record is removed. If any attempt comes from an older version, the records of all
     /// duplicates are removed, as that version expects.
     pub fn settled_records(&self, store: &Store) -> Vec<Dot> {
+        // An increment that arrived after its record was removed would never be cancelled.
+        let mut increments = self.0.iter().flat_map(WriteAttempt::increments);
+        if increments.any(|(counter, it)| increment_state(store, &counter, it.up_to) == IncrementState::InTransit) {
+            return Vec::new();
+        }
         let others = self.by_precedence(store).into_iter().skip(1);
         others.filter(|it| !self.has_generations() || it.is_late(store)).map(|it| it.record).collect()
     }
