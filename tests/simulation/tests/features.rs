@@ -125,7 +125,7 @@ fn retried_expire_yields_to_a_ttl_that_can_still_take_its_values() {
 
 #[test]
 fn folding_does_not_undo_the_removal_of_a_ttl() {
-    assert_seeds_pass(&[6_005_103]);
+    assert_seeds_pass(&[6_005_103, 20_000_698]);
 }
 
 #[test]

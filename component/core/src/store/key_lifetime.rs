@@ -158,7 +158,7 @@ impl Store {
     }
 
     /// Finds a live value of `key` that is within `bounds` but not within `taken`.
-    pub(super) fn find_bounded(
+    pub fn find_bounded(
         &self,
         key: &Cell,
         bounds: &DotBounds,

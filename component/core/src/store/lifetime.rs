@@ -196,6 +196,11 @@ impl Lifetime {
         self.span.written = written;
     }
 
+    /// Returns the start that the effective TTL records. Concurrent TTLs may have begun earlier.
+    pub fn start_of_ttl(&self) -> Timestamp {
+        self.expiry_entries.iter().find(|it| it.expiry == self.expiry).map_or(self.span.born, |it| it.span.born)
+    }
+
     /// Returns whether `time` falls within this lifetime.
     pub fn includes(&self, time: Timestamp) -> bool {
         self.span.born <= time && (self.expiry.is_lifted || time < self.expiry.at || time <= self.span.written)

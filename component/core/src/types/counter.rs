@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use super::key_expiry;
 use crate::error::RequestError;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::observed::ObservedContext;
@@ -120,6 +121,7 @@ pub fn fold_totals(write: &mut Write<'_>, cell: &Cell, writers: &[WriterId]) -> 
             write.put(&cell.expiry(), &cover.payload(cell.leaf, &[]))?;
         }
     }
+    let key_ttl = write.store().key_ttl(cell);
     let mut sum = CounterSum { leaf: cell.leaf, anchor, from: writers[0].rank(), totals: 0, deducted: 0 };
     for earlier in write.store().effective_sums(cell).iter().filter(|it| writers.contains(&it.anchor)) {
         sum.from = sum.from.min(earlier.from);
@@ -133,9 +135,13 @@ pub fn fold_totals(write: &mut Write<'_>, cell: &Cell, writers: &[WriterId]) -> 
         sum.deducted += deductions.get(writer).unwrap_or(&0);
         write.drop_total(cell, *writer);
     }
+    let anchor_dot = write.store().dot(total(write, anchor).0);
+    if let Some(before) = key_ttl {
+        key_expiry::keep_ttl(write, &Cell::of_key(&cell.name, cell.key_type), &before, Some(anchor_dot))?;
+    }
     // Readers ignore the sum unless they also have the total of `anchor`, so send that total in the
     // same delta.
-    write.include_dot(write.store().dot(total(write, anchor).0));
+    write.include_dot(anchor_dot);
     Ok(write.put(&cell.sums(), &Fold::CounterSum(sum).payload())?)
 }
 

@@ -73,7 +73,7 @@ fn item(write: &mut Write<'_>, cell: &Cell, element: &[u8], ttl: TtlSpec, stamp:
     dots.sort_unstable_by_key(|dot| std::cmp::Reverse(dot.writer.rank()));
     dots.truncate(COVER_DOTS_MAX);
     let (span, expiry) =
-        (expiry::span_of_expire(store, (cell, element), item.current()), ttl.expiry_after(former, stamp));
+        (expiry::conditional_span(store, (cell, element), item.current()), ttl.expiry_after(former, stamp));
     let replaced = item.metadata_replaced_by(&dots);
     former.into_iter().for_each(|former| write.note_replaced_ttl(former.stamp));
     write.drop_entries(replaced);

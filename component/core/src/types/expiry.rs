@@ -139,8 +139,9 @@ pub(super) fn span_of_write(
     LifetimeSpan { born, written: born }
 }
 
-/// Like [`span_of_write`], but a renewal never looks like the lifetime's first TTL.
-pub(super) fn span_of_expire(store: &Store, item: (&Cell, &[u8]), current: Option<&Lifetime>) -> LifetimeSpan {
+/// Like [`span_of_write`], for a conditional expiry entry. One that continues a lifetime never
+/// looks like its first TTL, even on a slower clock.
+pub(super) fn conditional_span(store: &Store, item: (&Cell, &[u8]), current: Option<&Lifetime>) -> LifetimeSpan {
     let span = span_of_write(store, item, current);
     LifetimeSpan { written: span.written.max(span.born.plus_ms(current.is_some().into())), ..span }
 }

@@ -3,7 +3,7 @@
 use crate::error::RequestError;
 use crate::ids::clock::Stamp;
 use crate::ids::dot::Dot;
-use crate::store::{DotBounds, KeyLifetime, Store, Write};
+use crate::store::{DotBounds, KeyLifetime, KeyTtl, Store, Write};
 use crate::time::Timestamp;
 use crate::types::expiry::{self, TtlSpec};
 use crate::values::cell::Cell;
@@ -37,7 +37,7 @@ pub fn expire(write: &mut Write<'_>, key: &Cell, ttl: TtlSpec, stamp: Stamp) -> 
     if !ttl.replaces(former) || !exists(store, key, current) {
         return Ok(());
     }
-    let span = expiry::span_of_expire(store, (key, &[]), current.map(|it| &it.lifetime));
+    let span = expiry::conditional_span(store, (key, &[]), current.map(|it| &it.lifetime));
     former.into_iter().for_each(|former| write.note_replaced_ttl(former.stamp));
     replace_metadata(write, key, ttl.expiry_after(former, stamp), span)
 }
@@ -68,30 +68,44 @@ pub fn write_contents(
     apply(write)?;
     drop_ttls_of_replaced_items(write, &ttl.hidden, key);
     if is_removal || write.created_dots() == made {
+        if current.is_some() {
+            // A full store must not reject a removal. The key then loses its TTL.
+            _ = keep_ttl(write, key, &ttl, None);
+        }
         if (is_removal || has_all) && write.store().key_ttl(key).is_none_or(|it| it.current.is_none()) {
             metadata.iter().for_each(|dot| write.drop_dot(*dot));
         }
-        keep_ttl_of_remaining_values(write, key);
         return Ok(());
     }
     let unbounded = (!ttl.ended.is_empty()).then(|| expiry::unbounded(stamp));
     let Some(expiry) = current.map(|it| it.lifetime.expiry).or(unbounded) else { return Ok(()) };
     let (span, writer) =
-        (expiry::span_of_write(write.store(), (key, &[]), current.map(|it| &it.lifetime)), write.writer());
+        (expiry::conditional_span(write.store(), (key, &[]), current.map(|it| &it.lifetime)), write.writer());
     deadlines.iter().filter(|dot| dot.writer == writer).for_each(|dot| write.drop_dot(*dot));
     write.put(&key.expiry(), &expiry.conditional_payload(span, key.leaf, &[]))?;
     if deadlines.len() > EXPIRY_ENTRIES_MAX { replace_metadata(write, key, expiry, span) } else { Ok(()) }
 }
 
-/// Shows that a removal knew the TTL of `key`, if it has left only weakly covered values. Peers
-/// would otherwise take the TTL for orphaned.
-fn keep_ttl_of_remaining_values(write: &mut Write<'_>, key: &Cell) {
-    let (store, item) = (write.store(), (key.clone(), Vec::new()));
-    let ttl = store.key_ttl(key).filter(|_| !store.orphaned_ttl(&item).is_empty());
-    let Some(KeyLifetime { lifetime, witness, .. }) = ttl.as_ref().and_then(|it| it.current.as_ref()) else { return };
-    let cover = Cover { time: lifetime.span.born, review_at: lifetime.expiry.at, is_weak: false, dots: vec![*witness] };
-    // A full store must not reject a removal. The key then loses its TTL.
-    _ = expiry::put_cover(write, (key, &[]), &cover);
+/// Keeps the TTL that `key` had `before`, if this write has removed the last values that it was set
+/// on while others remain. `sum` is the total that folding has moved the removed amounts to.
+pub(super) fn keep_ttl(
+    write: &mut Write<'_>,
+    key: &Cell,
+    before: &KeyTtl,
+    sum: Option<Dot>,
+) -> Result<(), RequestError> {
+    let (store, Some(KeyLifetime { lifetime, bounds, .. })) = (write.store(), &before.current) else { return Ok(()) };
+    let expiry = store.key_ttl(key).and_then(|it| Some(it.current.as_ref()?.lifetime.expiry));
+    if expiry == Some(lifetime.expiry) && store.orphaned_ttl(&(key.clone(), Vec::new())).is_empty() {
+        return Ok(());
+    }
+    let remaining = || {
+        let value = store.find_bounded(key, bounds, &before.hidden, &mut DotBounds::default())?;
+        bounds.dots().find(|bound| bound.writer == value.writer)
+    };
+    let dots = sum.filter(|dot| !before.hidden.includes(*dot)).or_else(remaining).into_iter().collect();
+    let cover = Cover { time: lifetime.start_of_ttl(), review_at: lifetime.expiry.at, is_weak: false, dots };
+    expiry::put_cover(write, (key, &[]), &cover)
 }
 
 /// Removes the per-item TTLs of items that expired with `key` and that this write has overwritten.

@@ -13,7 +13,7 @@ use crate::time::Timestamp;
 use crate::types::expiry::item_deadline;
 use crate::types::operation::Operation;
 use crate::types::test_replica::TestReplica;
-use crate::types::{apply, expires_at, key_expiry};
+use crate::types::{apply, counter, expires_at, key_expiry};
 use crate::values::cell::Cell;
 use crate::values::cell::DataType::{self, GCounter, Map, OrSet};
 use crate::values::payload::expiry::COVER_DOTS_MAX;
@@ -81,6 +81,18 @@ impl TtlRace {
         self
     }
 
+    /// Sums the counter totals of replica 0 on those of replica 1.
+    fn fold(&mut self) -> &mut Self {
+        let store = &mut self.replicas[0].store;
+        let cells = store.cells_of_key("key", self.data_type).map(|(cell, _)| cell.clone());
+        for cell in cells.filter(|it| it.leaf.is_counter()).collect::<Vec<_>>() {
+            let mut write = Write::begin(store, WriterId(3), usize::MAX);
+            counter::fold_totals(&mut write, &cell, &[WriterId(1), WriterId(2)]).unwrap();
+            write.commit();
+        }
+        self
+    }
+
     fn collect(&mut self) -> &mut Self {
         self.replicas.iter_mut().for_each(|it| it.set_time(it.store.now()));
         self
@@ -118,6 +130,38 @@ fn renewal_keeps_the_value_and_never_creates_one() {
         assert_eq!(race.at(105).expire(0, 10).value(), None);
         assert_eq!(race.collect().entries(), 0);
     });
+}
+
+#[test]
+fn folding_keeps_the_ttl_that_overruled_a_concurrent_one() {
+    for data_type in [GCounter, Map] {
+        let mut race = TtlRace::new(data_type);
+        let value = race.write(1).expire(1, 10).at(1).write(0).expire(0, 99).merge().value();
+        race.at(50).fold();
+        assert_eq!((race.value(), race.deadline()), (value, Some(100)), "{data_type:?}");
+    }
+}
+
+#[test]
+fn folding_does_not_orphan_the_ttl_of_a_key() {
+    let mut race = TtlRace::new(Map);
+    race.write(1).write(0).expire(0, 100).at(1).merge().fold();
+    assert_eq!(race.replicas[0].store.orphaned_ttl(&(Cell::of_key("key", Map), Vec::new())), []);
+}
+
+#[test]
+fn renewal_applies_to_a_write_in_the_millisecond_of_the_first_ttl() {
+    let mut race = TtlRace::new(OrSet);
+    race.write(0).expire(0, 10).merge().run(1, r#""add":[2]"#).at(1).expire(0, 99);
+    assert_eq!(race.run(1, r#""remove":[1]"#).merge().at(50).value().as_deref(), Some("[2]"));
+}
+
+#[test]
+fn removal_of_some_elements_keeps_the_ttl_that_overruled_a_concurrent_one() {
+    let mut race = TtlRace::new(OrSet);
+    race.run(1, r#""add":[2]"#).expire(1, 10).at(1).write(0).expire(0, 99).merge();
+    race.at(50).run(0, r#""remove":[1]"#);
+    assert_eq!((race.value().as_deref(), race.deadline()), (Some("[2]"), Some(100)));
 }
 
 #[test]
