@@ -170,7 +170,7 @@ fn two_retried_expires_do_not_both_yield() {
 
 #[test]
 fn model_accepts_recognized_and_simultaneous_retries() {
-    assert_seeds_pass(&[14_000_190, 14_000_438, 18_005_330]);
+    assert_seeds_pass(&[14_000_190, 14_000_438, 18_005_330, 21_000_893]);
 }
 
 #[test]

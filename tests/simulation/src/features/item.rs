@@ -228,16 +228,12 @@ impl<'i> ItemChecker<'i> {
         write_states
     }
 
-    /// Returns whether the request that overwrote `write` has an attempt that clock skew dates
-    /// before it. Replicas cannot distinguish this from the late retry of an older request.
+    /// Returns whether the request that overwrote `write` has another attempt that is dated before
+    /// it. Version 0.1.1 removes the value of such a late retry, so `write` must keep its copies.
     fn seems_reordered(&self, write: usize) -> bool {
         let is_dated_before = |other| self.attempts(write).all(|it| self.event(other).clock < self.event(it).clock);
         let overwrites = (self.item.writes & self.known.may) - self.attempts(write);
-        overwrites.any(|by| {
-            self.is_first_attempt(by)
-                && self.may_erase(by, write)
-                && (self.attempts(by) - EventSet::of(by)).any(is_dated_before)
-        })
+        overwrites.any(|by| self.may_erase(by, write) && (self.attempts(by) - EventSet::of(by)).any(is_dated_before))
     }
 
     /// Returns whether `attempt` may have overwritten a value that an earlier attempt of the same
