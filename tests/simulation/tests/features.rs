@@ -155,7 +155,7 @@ fn cancelling_a_deleted_increment_spares_a_ttl_whose_total_is_in_transit() {
 
 #[test]
 fn ending_a_deleted_ttl_does_not_restore_an_overruled_deadline() {
-    assert_seeds_pass(&[10_004_139, 10_005_585, 10_007_513]);
+    assert_seeds_pass(&[10_004_139, 10_005_585, 10_007_513, 21_009_804]);
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn token_of_a_read_covers_the_writes_that_are_withheld_after_an_outage() {
 
 #[test]
 fn item_that_is_deleted_and_recreated_within_a_millisecond_keeps_its_new_ttl() {
-    assert_seeds_pass(&[16_002_555]);
+    assert_seeds_pass(&[16_002_555, 21_009_592]);
 }
 
 #[test]

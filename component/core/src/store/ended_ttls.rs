@@ -229,7 +229,8 @@ impl Store {
     /// Returns the item's expiry entries whose TTL was deleted and has met newer data.
     fn deleted_entries(&mut self, (cell, element): &ItemKey) -> Vec<Dot> {
         let item = scope_of(cell, element);
-        self.tombstones(item).into_iter().for_each(|(_, it)| self.end_ttl(item, it.ttl));
+        let tombstones = self.tombstones(item);
+        tombstones.iter().for_each(|(_, it)| self.end_ttl(item, it.ttl));
         let Some(mut ending) = self.ended_ttls.ended.get(&item).copied() else { return Vec::new() };
         let metadata = self.ttl_metadata(cell, element);
         // The writer of a newer lifetime may have had a slower clock.
@@ -245,10 +246,18 @@ impl Store {
         // A deadline that has passed still hides its own values. It can only harm a lifetime
         // that began before it.
         let is_joined = |at| metadata.expiry_entries.iter().any(|it| is_newer(it.span.born) && it.span.born < at);
-        let is_ended = |ExpiryEntry { span, expiry, claim, .. }: &&ExpiryEntry| {
+        // A bootstrapping replica records no start, so only the stamps order its TTL and deletion.
+        let follows_deletion = |dot: Dot, expiry: &Expiry| {
+            tombstones.last().is_some_and(|(entry, it)| {
+                self.dot(*entry).writer == dot.writer && it.stamp < expiry.stamp && it.stamp.time() == expiry.set_at()
+            })
+        };
+        let is_ended = |ExpiryEntry { dot, span, expiry, claim, .. }: &&ExpiryEntry| {
             // Times are in milliseconds, so another lifetime's TTL of the same time may be newer.
             let is_older = expiry.set_at() < ending.set_at
-                || (expiry.set_at() == ending.set_at && ending.deleted.contains(&span.born));
+                || (expiry.set_at() == ending.set_at
+                    && ending.deleted.contains(&span.born)
+                    && !follows_deletion(*dot, expiry));
             // An `ivar` whose value survived hides the newer ones anyway, and must still expire.
             claim.is_none() && !is_newer(span.born) && is_older && (expiry.at > self.now() || is_joined(expiry.at))
         };
@@ -323,11 +332,12 @@ impl Store {
         ended.iter().map(|it| it.dot).collect()
     }
 
-    /// Iterates over what each of the `entries` overrules, unless its lifetime has expired.
+    /// Iterates over what each of the `entries` overrules, unless another TTL has ended its lifetime.
     fn overruled_by(&self, lifetimes: &[Lifetime], entries: &[&ExpiryEntry]) -> impl Iterator<Item = Overruled> {
-        let is_running =
-            |it: &&&ExpiryEntry| lifetime_of(lifetimes, it).is_some_and(|own| !own.has_expired(self.now()));
-        entries.iter().filter(is_running).map(|it| Overruled { span: it.span, stamp: it.expiry.stamp })
+        let is_effective = |it: &&&ExpiryEntry| {
+            lifetime_of(lifetimes, it).is_some_and(|own| own.expiry == it.expiry || !own.has_expired(self.now()))
+        };
+        entries.iter().filter(is_effective).map(|it| Overruled { span: it.span, stamp: it.expiry.stamp })
     }
 
     /// Returns the lifetimes of an item or a whole key.
