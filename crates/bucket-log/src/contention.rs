@@ -36,6 +36,8 @@ pub(crate) struct Contention {
     pub write_at: Duration,
     /// A head that was read before this time has probably been replaced.
     pub read_at: Duration,
+    /// Until this time, the last conflict explains why a write is not confirmed yet.
+    pub delays_until: Duration,
 }
 
 impl Contention {
@@ -50,6 +52,7 @@ impl Contention {
         let left = AGEING.saturating_sub(now - *self.losing_since.get_or_insert(now));
         let window = self.window().mul_f64(left.div_duration_f64(AGEING)).max(self.round_trip);
         self.back_off(now + window.mul_f64(rng.next_f64()));
+        self.delays_until = self.write_at + MEMORY;
     }
 
     pub fn note_commit(&mut self, now: Duration, rng: &mut Rng) {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dayfly_amqp::Source;
+use dayfly_common::driving::OVERLOADED;
 use dayfly_driver::{Driver, Host, Now};
 
 use crate::log::{BucketLog, LogBatch, LogEvent, LogFailure};
@@ -10,8 +11,6 @@ use crate::object::ObjectRequest;
 
 /// The shortest interval at which the log is read for watches.
 const WATCH_INTERVAL_MIN: Duration = Duration::from_millis(250);
-const OVERLOADED: &str = "more replicas are writing than one bucket can serve; for this rate of writes, use a \
-    RabbitMQ broker";
 
 /// What the host must do next.
 #[derive(Debug)]
@@ -92,6 +91,7 @@ impl BucketLink {
                 Some(LogEvent::Failed(failure)) => {
                     self.disconnect();
                     self.synced_at = None;
+                    driver.set_contended_until(Duration::ZERO);
                     LinkTask::Failed(failure)
                 }
                 Some(LogEvent::Synced(began)) => {
@@ -112,6 +112,7 @@ impl BucketLink {
             return Some(task);
         }
         driver.describe_log(self.log.is_compacting(), self.blocked());
+        driver.set_contended_until(self.log.contended_until());
         (self.synced_at.is_some() && std::mem::take(&mut self.is_connecting)).then_some(LinkTask::Linked)
     }
 

@@ -198,6 +198,12 @@ impl BucketLog {
         self.contention.is_overloaded()
     }
 
+    /// Returns until when a late write is due to lost races, on the monotonic clock. This outlasts
+    /// the commit, whose confirm may wait for a compaction, and a freeze.
+    pub fn contended_until(&self) -> Duration {
+        self.contention.delays_until
+    }
+
     /// Asks for a read that begins at or after `since`, on the monotonic clock.
     pub fn read(&mut self, since: Duration) {
         self.wanted = self.wanted.max(Some(since).filter(|since| self.synced_at < Some(*since)));

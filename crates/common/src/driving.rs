@@ -8,6 +8,9 @@ use crate::http::confirm::{BrokerWait, ConfirmRules, Confirmation};
 use crate::http::wait::{WaitOptions, is_not_yet, is_read};
 use crate::short::{may_be_stale, reads_data};
 
+/// Why a bucket that responds does not take a write in time.
+pub const OVERLOADED: &str = "more replicas are writing than one bucket can serve; for this rate of writes, use a \
+    RabbitMQ broker";
 const TOO_STALE: &str = "the replica's data may be older than max-staleness-ms allows, because the broker is \
     unreachable or the replica is still catching up: retry the request";
 const TOO_MANY_WAITING: &str = "the broker is not confirming writes, and too many are waiting for it; nothing was \
@@ -94,17 +97,28 @@ pub fn admit<H: Host>(
     }
     let confirmation = rules.for_write(headers)?;
     let needs_broker = confirmation.broker == BrokerWait::Fully;
-    if let Some(reason) = driver.overload().filter(|_| needs_broker) {
-        return Err(HostError::retryable("busy", format!("{reason}; nothing was applied")));
-    }
-    if needs_broker && driver.has_missed_poll() {
-        return Err(HostError::no_replica(UNREAD));
-    }
-    if needs_broker && driver.has_too_many_waiting(now()) {
-        return Err(HostError::retryable("busy", TOO_MANY_WAITING));
+    if needs_broker && let Some(error) = rejection(driver, now()) {
+        return Err(error);
     }
     driver.describe_broker(headers, needs_broker);
     Ok(confirmation)
+}
+
+/// Returns why a write that needs the broker's confirm cannot be accepted.
+fn rejection<H: Host>(driver: &Driver<H>, now: Now) -> Option<HostError> {
+    let (is_unread, is_full) = (driver.has_missed_poll(), driver.has_too_many_waiting(now));
+    if driver.overload().is_some() || ((is_unread || is_full) && driver.is_contended(now)) {
+        Some(HostError::retryable("busy", format!("{OVERLOADED}; nothing was applied")))
+    } else if is_unread {
+        Some(HostError::no_replica(UNREAD))
+    } else {
+        is_full.then(|| HostError::retryable("busy", TOO_MANY_WAITING))
+    }
+}
+
+/// Returns the error for `Action::Unconfirmed`, if its cause is an overloaded bucket.
+pub fn overload_error<H: Host>(driver: &Driver<H>, now: Now) -> Option<HostError> {
+    driver.is_contended(now).then(|| HostError::applied(OVERLOADED))
 }
 
 /// Completes `Task::CountUnsent`, given the replica's `/v1/status`.

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use dayfly_common::driving::{Queueing, admit, catching_up};
+use dayfly_common::driving::{Queueing, admit, catching_up, overload_error};
 use dayfly_common::http::HostError;
 use dayfly_common::http::confirm::{self, BrokerWait};
 use dayfly_common::http::wait::{WaitOptions, is_not_yet, is_read};
@@ -237,7 +237,8 @@ impl HostRuntime {
         }
         let error = match &self.link_error {
             Some(reason) => HostError::applied(&format!("the broker cannot be reached ({reason})")),
-            None => HostError::unconfirmed(self.driver.is_linked().then(|| self.link.blocked())),
+            None => overload_error(&self.driver, now())
+                .unwrap_or_else(|| HostError::unconfirmed(self.driver.is_linked().then(|| self.link.blocked()))),
         };
         if !self.settings.shares_store() {
             return self.respond_as_replica(id, error);

@@ -3,6 +3,7 @@
 //! Run it with `cargo xtask bench bucket [--quick] [--json]`. A proxy in front of SeaweedFS adds
 //! 30 ms to each request.
 
+use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -66,7 +67,7 @@ fn measure(count: usize, duration: Duration) -> Result<Value> {
         "puts_per_write": per_write("PUT"),
         "errors": errors().count(),
         "errors_that_advise_a_broker": errors().filter(|it| it.contains("use a RabbitMQ broker")).count(),
-        "first_error": errors().next(),
+        "distinct_errors": errors().collect::<BTreeSet<_>>(),
     }))
 }
 

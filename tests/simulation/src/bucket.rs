@@ -65,6 +65,11 @@ impl SimCluster<'_> {
         self.with_core(id, |replica, _| replica.use_bucket())
     }
 
+    /// Returns the log of a running node.
+    pub fn bucket_log(&self, id: SimNodeId) -> &BucketLog {
+        &self.bucket.hosts[&id].log
+    }
+
     /// Makes a node read the log.
     pub fn read_bucket(&mut self, id: SimNodeId) {
         let now = self.time();

@@ -183,7 +183,10 @@ fn no_writer_starves_in_an_overload() -> Result<()> {
                     open.insert(node, (rig.send(node, COUNTER, &json!({"increment": 1}))?, rig.0.now));
                     writes[node.0] += 1;
                 }
-                longest_ms = longest_ms.max(rig.0.now - open[&node].1);
+                let waited_ms = rig.0.now - open[&node].1;
+                let is_explained = rig.0.time() < rig.0.bucket_log(node).contended_until();
+                assert!(waited_ms < 2_000 || is_explained, "a timeout after {waited_ms} ms would not advise a broker");
+                longest_ms = longest_ms.max(waited_ms);
             }
             rig.0.run_for(5)?;
         }

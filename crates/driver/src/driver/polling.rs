@@ -54,6 +54,7 @@ pub(super) struct PollingState {
     polls_until: Duration,
     is_compacting: bool,
     overload: Option<&'static str>,
+    contended_until: Duration,
 }
 
 impl PollingState {
@@ -169,6 +170,16 @@ impl<H: Host> Driver<H> {
     /// Returns why the log cannot take more writes.
     pub fn overload(&self) -> Option<&'static str> {
         self.polling.as_ref()?.overload.filter(|_| self.is_linked())
+    }
+
+    /// Sets until when other replicas' commits explain a late write, on the monotonic clock.
+    pub fn set_contended_until(&mut self, until: Duration) {
+        self.polling.iter_mut().for_each(|it| it.contended_until = until);
+    }
+
+    /// Returns whether writes have recently had to wait for those of other replicas.
+    pub fn is_contended(&self, now: Now) -> bool {
+        self.polling.as_ref().is_some_and(|it| now.steady < it.contended_until)
     }
 
     /// Returns whether the host is compacting the log.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dayfly_amqp::Route;
 use dayfly_bucket_log::ObjectReply;
+use dayfly_common::driving::overload_error;
 use dayfly_common::http::{HostError, confirm};
 use dayfly_driver::{Action, Driver, Watch};
 use tokio::time::timeout;
@@ -185,7 +186,8 @@ impl ConnectionManager {
 
     /// Builds the 503 response for a write that the broker did not confirm.
     fn unconfirmed(&self, driver: &Driver<Native>) -> Response {
-        error_response(&self.attachment.name, &HostError::unconfirmed(self.state(driver)))
+        let overload = overload_error(driver, self.clock.now());
+        error_response(&self.attachment.name, &overload.unwrap_or_else(|| HostError::unconfirmed(self.state(driver))))
     }
 
     pub(super) fn note_bucket_linked(&mut self, driver: &mut Driver<Native>) {
