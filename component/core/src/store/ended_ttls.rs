@@ -332,7 +332,7 @@ impl Store {
         ended.iter().map(|it| it.dot).collect()
     }
 
-    /// Iterates over what each of the `entries` overrules, unless another TTL has ended its lifetime.
+    /// Iterates over what each of the `entries` overrules, unless another TTL has expired it.
     fn overruled_by(&self, lifetimes: &[Lifetime], entries: &[&ExpiryEntry]) -> impl Iterator<Item = Overruled> {
         let is_effective = |it: &&&ExpiryEntry| {
             lifetime_of(lifetimes, it).is_some_and(|own| own.expiry == it.expiry || !own.has_expired(self.now()))
