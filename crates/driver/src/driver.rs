@@ -30,6 +30,7 @@ use crate::log_replay::LogReplay;
 use crate::messages::IncomingMessages;
 use crate::parked::ParkedRequests;
 use crate::policy::{Grant, Lease, Policy};
+use crate::rejection_watch::RejectionWatch;
 use crate::responses::PendingResponses;
 use crate::saves::Saves;
 use crate::task::Action;
@@ -198,6 +199,7 @@ pub struct Driver<H: Host> {
 
     frames: Frames,
     confirm_watch: ConfirmWatch,
+    rejection_watch: RejectionWatch,
     responses: PendingResponses<H::Answer>,
     group_commit: GroupCommit,
     saves: Saves,
@@ -248,6 +250,7 @@ impl<H: Host> Driver<H> {
             waiting_max: outage::WAITING_MAX,
             frames: Frames::default(),
             confirm_watch: ConfirmWatch::new(now.steady),
+            rejection_watch: RejectionWatch::default(),
             responses: PendingResponses::default(),
             group_commit: GroupCommit::default(),
             saves: Saves::new(policy.save_every, now.steady),
@@ -410,11 +413,10 @@ impl<H: Host> Driver<H> {
     /// Reports the broker's publish outcomes for frames.
     pub fn settled(&mut self, outcomes: impl IntoIterator<Item = (FrameId, BrokerOutcome)>, now: Now) {
         self.backoff.reset();
-        let receipts = outcomes.into_iter().filter_map(|(id, outcome)| self.frames.settle(id, outcome, now.steady));
-        let known = self.receipts.len();
-        self.receipts.extend(receipts);
-        if self.receipts.len() > known {
+        for receipt in outcomes.into_iter().filter_map(|(id, outcome)| self.frames.settle(id, outcome, now.steady)) {
             self.confirm_watch = ConfirmWatch::new(now.steady);
+            self.rejection_watch.note(receipt.verdict, now.steady);
+            self.receipts.push(receipt);
         }
     }
 

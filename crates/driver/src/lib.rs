@@ -28,6 +28,7 @@ mod log_replay;
 mod messages;
 mod parked;
 mod policy;
+mod rejection_watch;
 mod responses;
 mod saves;
 mod stall;

@@ -16,10 +16,11 @@ pub(super) const WAITING_MAX: usize = 128;
 
 impl<H: Host> Driver<H> {
     /// Returns whether the host must drop its broker connection and call [`Driver::unlinked`],
-    /// because the broker has confirmed nothing for too long. Call this at least every 2 s while
-    /// the replica runs. `has_alarm` is whether the broker has announced that it blocks publishers.
+    /// because the broker has confirmed nothing for too long, or keeps rejecting frames. Call this
+    /// at least every 2 s while the replica runs. `has_alarm` is whether the broker has announced
+    /// that it blocks publishers.
     pub fn check_confirms(&mut self, has_alarm: bool, now: Now) -> bool {
-        self.confirm_watch.check(self.frames.oldest(), has_alarm, now.steady)
+        self.confirm_watch.check(self.frames.oldest(), has_alarm, now.steady) | self.rejection_watch.check()
     }
 
     /// Returns for how long published frames have waited without any outcome, as of the last

@@ -32,6 +32,21 @@ fn connection_without_confirms_is_given_up_ever_later() {
 }
 
 #[test]
+fn connection_is_given_up_only_if_rejections_recur() {
+    for (interval, expected) in [(5, vec![15, 35, 55]), (20, vec![])] {
+        let mut rig = Rig::started(LONG);
+        let given_up = (0..60).filter(|second| {
+            rig.advance(1_000);
+            rig.write("write", second + 1);
+            let outcome = if second % interval == 0 { BrokerOutcome::Failed } else { BrokerOutcome::Confirmed };
+            rig.settle(second + 1, outcome);
+            rig.driver.check_confirms(false, rig.now())
+        });
+        assert_eq!(given_up.collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
 fn alarms_and_pauses_do_not_count_towards_the_deadline() {
     let mut rig = Rig::started(LONG);
     rig.write("write", 1);
