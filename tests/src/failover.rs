@@ -108,14 +108,20 @@ impl BrokerNodes {
         }
         let began = Instant::now();
         let recovered = await_progress(loads).with_context(|| format!("after {fault:?}"));
-        println!("{fault:?}: every replica confirmed writes again after {:.1} s", began.elapsed().as_secs_f64());
+        println!("{fault:?}: waited {:.1} s for every replica to confirm writes again", began.elapsed().as_secs_f64());
         match fault {
             NodeFault::Kill => {}
             NodeFault::Pause => signal("-CONT")?,
             NodeFault::Stop => run(control, &["start_app"])?,
         }
         await_that("the node is back", || Ok(run(control, &["await_startup"]).is_ok()))?;
-        recovered.and_then(|()| await_progress(loads))
+        let recovered = recovered.and_then(|()| await_progress(loads));
+        // A pause leaves RabbitMQ partitioned until the node restarts, and later tests share it.
+        if matches!(fault, NodeFault::Pause) {
+            recovered.and(self.fail(node, NodeFault::Kill, loads))
+        } else {
+            recovered
+        }
     }
 }
 
