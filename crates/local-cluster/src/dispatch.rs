@@ -319,6 +319,16 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn first_replica_takes_wake_requests_while_others_start() {
+        let platform = start_platform(1, 2, None).await;
+        platform.lock().is_started = false;
+        for _ in 0..2 {
+            let woken = platform.wake_for(None, TIMEOUT).await.ok();
+            assert_eq!(woken.as_ref().map(|it| it.replica.name()), Some("local-1"));
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn unused_permit_passes_to_next_request() {
         let platform = start_platform(1, 1, None).await;
         let deadline = Instant::now() + TIMEOUT;

@@ -86,11 +86,13 @@ impl LocalPlatform {
                 slot.ok_or_else(|| gone(name))?
             }
             None => {
-                if !state.is_started {
+                if state.starting_since.is_some() {
                     return Err(HttpServerError::NoReplica(self.starting_reason().to_owned()));
                 }
                 state.slots.values_mut().for_each(|slot| slot.update_frozen_since(now));
-                let has_room = state.slots.len() + state.starting.iter().sum::<usize>() < self.settings.replicas_max;
+                let count = state.slots.len() + state.starting.iter().sum::<usize>();
+                // The initial replicas start in groups, so `count` may lack some of them.
+                let has_room = state.is_started && count < self.settings.replicas_max;
                 // Prefer replicas that no other wake request has reserved, longest-frozen first.
                 // Among reserved replicas, prefer the one whose reservation ends first.
                 let rank = |slot: &&mut ReplicaSlot| {
