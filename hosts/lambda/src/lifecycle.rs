@@ -26,6 +26,9 @@ use crate::environment::LambdaSettings;
 /// How long before Lambda's deadline the replica must be frozen, to leave time for detaching from
 /// the broker and reporting to Lambda.
 pub const DEADLINE_MARGIN_MS: u64 = 500;
+/// How long after the end of its grant the replica may still respond. Only then does it stop
+/// waiting for the broker, and report why a write is unconfirmed.
+const LAST_RESPONSE_MAX: Duration = Duration::from_millis(DEADLINE_MARGIN_MS / 2);
 /// Time allowed for detaching from the broker at the end of a freeze.
 const DETACH_MAX: Duration = Duration::from_millis(GRANT_MARGIN_MS);
 /// How long to wait for an unresponsive broker before freezing the replica, if a client's response
@@ -283,7 +286,7 @@ impl ReplicaManager {
             if !running.is_frozen() {
                 running.wait_complete(self.environment.bootstrap_wait.min(rest / 2)).await;
             }
-            match timeout_at(deadline, running.replica.invoke(request.clone())).await {
+            match timeout_at(deadline + LAST_RESPONSE_MAX, running.replica.invoke(request.clone())).await {
                 Ok(Ok(response)) => return Ok(response),
                 // The request was not applied: the replica had to freeze while the request waited
                 // for the right to decrement a bounded counter. Do not retry, because the deadline

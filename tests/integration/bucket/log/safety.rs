@@ -172,6 +172,19 @@ fn overload_error_advises_a_broker() -> Result<()> {
 
 #[test]
 #[ignore = "needs SeaweedFS and the packaged hosts: cargo xtask test --ci"]
+fn overload_error_advises_a_broker_at_a_functions_deadline() -> Result<()> {
+    let (cluster, timeout) = (BucketCluster::new()?, Duration::from_secs(6));
+    let function =
+        SimulatedFunction::start_with_timeout(&FunctionCode::default(), &cluster.name, &cluster.variables(), timeout)?;
+    let write = || function.post(VISITS, &json!({"increment": 1}));
+    await_that("a write succeeds", || Ok(write()?.status == 200))?;
+    function.await_frozen()?;
+    cluster.proxy.inject("PUT head", repeat_n(S3Fault::Status(409, "ConditionalRequestConflict"), 10_000));
+    expect(&write()?, 503, "use a RabbitMQ broker")
+}
+
+#[test]
+#[ignore = "needs SeaweedFS and the packaged hosts: cargo xtask test --ci"]
 fn races_that_end_in_a_reset_are_no_outage() -> Result<()> {
     let cluster = BucketCluster::new()?;
     let rival =
