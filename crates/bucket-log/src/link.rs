@@ -91,7 +91,7 @@ impl BucketLink {
                 Some(LogEvent::Failed(failure)) => {
                     self.disconnect();
                     self.synced_at = None;
-                    driver.set_contended_until(Duration::ZERO);
+                    driver.describe_log(self.log.is_compacting(), None, Duration::ZERO);
                     LinkTask::Failed(failure)
                 }
                 Some(LogEvent::Synced(began)) => {
@@ -111,8 +111,7 @@ impl BucketLink {
             };
             return Some(task);
         }
-        driver.describe_log(self.log.is_compacting(), self.blocked());
-        driver.set_contended_until(self.log.contended_until());
+        driver.describe_log(self.log.is_compacting(), self.blocked(), self.log.contended_until());
         (self.synced_at.is_some() && std::mem::take(&mut self.is_connecting)).then_some(LinkTask::Linked)
     }
 

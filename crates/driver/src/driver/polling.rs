@@ -162,19 +162,17 @@ impl<H: Host> Driver<H> {
     }
 
     /// Sets whether the host is compacting the log, which keeps the replica from freezing early,
-    /// and why the log cannot take more writes.
-    pub fn describe_log(&mut self, is_compacting: bool, overload: Option<&'static str>) {
-        self.polling.iter_mut().for_each(|it| (it.is_compacting, it.overload) = (is_compacting, overload));
+    /// why the log cannot take more writes, and until when other replicas' commits explain a late
+    /// write, on the monotonic clock.
+    pub fn describe_log(&mut self, is_compacting: bool, overload: Option<&'static str>, contended_until: Duration) {
+        if let Some(it) = &mut self.polling {
+            (it.is_compacting, it.overload, it.contended_until) = (is_compacting, overload, contended_until);
+        }
     }
 
     /// Returns why the log cannot take more writes.
     pub fn overload(&self) -> Option<&'static str> {
         self.polling.as_ref()?.overload.filter(|_| self.is_linked())
-    }
-
-    /// Sets until when other replicas' commits explain a late write, on the monotonic clock.
-    pub fn set_contended_until(&mut self, until: Duration) {
-        self.polling.iter_mut().for_each(|it| it.contended_until = until);
     }
 
     /// Returns whether writes have recently had to wait for those of other replicas.
