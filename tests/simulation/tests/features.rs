@@ -159,6 +159,11 @@ fn ending_a_deleted_ttl_does_not_restore_an_overruled_deadline() {
 }
 
 #[test]
+fn undelivered_ttl_of_a_decrement_does_not_expire_the_stock() {
+    assert_seeds_pass(&[22_004_382]);
+}
+
+#[test]
 fn deletion_of_a_retried_increment_waits_for_the_bootstrap() {
     assert_seeds_pass(&[10_004_522]);
 }

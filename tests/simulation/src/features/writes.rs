@@ -491,11 +491,17 @@ impl FeatureScenario<'_> {
         if item.address.leaf == DataType::IVar && !checker.write_states().required.is_empty() {
             self.report_item_violation(checker.rule_for_loss(), index, &format!("r{} overwrites an ivar", node.0));
         } else if item.address.leaf == DataType::BCounter && value < 0 && !checker.has_open_deletion_race() {
+            let mut claimed = item.clone();
             // Before it decrements a bounded counter, a replica claims the amount exclusively, and
             // in doing so learns of every earlier decrement. So treat all decrements as known to
             // the replica, unless the counter was deleted or expired.
             if item.removals.is_empty() && checker.write_states().intact == item.writes & checker.known.may {
                 let sales = item.writes.filter(|write| checker.value(write) < 0);
+                // A claim carries only the amount. The TTL arrives with the decrement itself.
+                let undelivered = sales - checker.known.may;
+                claimed.ttls = claimed.ttls - undelivered;
+                undelivered.iter().for_each(|sale| claimed.events[sale].deadline = None);
+                checker.item = &claimed;
                 checker.known.add(sales);
                 // Also treat as possibly known the increments that each decrementing replica may
                 // have seen. Otherwise the model would count a decrement without the increments
