@@ -163,7 +163,7 @@ impl MutationWorkspace {
                 copy(&source, &directory.join(&part))?;
             }
         }
-        copy(&workspace.root.join("tests/fixtures/golden"), &directory.join("tests/fixtures/golden"))?;
+        copy(&workspace.root.join("tests/fixtures"), &directory.join("tests/fixtures"))?;
         let cargo = workspace.cargo().get_program().to_owned();
         Ok(Self { directory, core: workspace.root.join("component/core/src"), cargo })
     }
