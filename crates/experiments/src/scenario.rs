@@ -156,8 +156,8 @@ part! {
         /// Virtual time taken by each component call, in microseconds.
         call_us: u64 = 5, 0.0..=1_000_000.0;
         /// Additional simulated CPU time per KiB of messages sent or received, in microseconds. The
-        /// default was measured on a development machine, using counters that each had a thousand
-        /// writers. Messages with fewer, larger entries are processed faster.
+        /// default models counters with a thousand writers each. Messages with fewer, larger
+        /// entries take less time.
         kib_us: u64 = 70, 0.0..=1_000_000.0;
     }
 }
