@@ -8,8 +8,6 @@
 //!   recover only from its data directories.
 //! - Each workload has an oracle: `sequential.rs`, `concurrent.rs`, `canary.rs` (keys that always
 //!   exist), `shop.rs` (bounded counters), `triggers.rs` with `webhook.rs`, and `views.rs`.
-//! - `cases.rs` runs scripts that combine TTLs, retries and deletion. `timeline.rs` records the
-//!   faults that their oracle takes into account.
 //! - `checkpoint.rs` waits for convergence, verifies all data and deletes it. The keys written
 //!   between two checkpoints form a *generation*.
 //! - `sample.rs` looks for leaks, `event_log.rs` records events, and `report.rs` formats the
@@ -39,7 +37,6 @@
 //! Finally all keys, views and triggers are deleted, and must not reappear.
 
 pub mod canary;
-pub mod cases;
 pub mod checkpoint;
 pub mod client;
 pub mod concurrent;
@@ -56,7 +53,6 @@ pub mod sample;
 pub mod sequential;
 pub mod settings;
 pub mod shop;
-pub mod timeline;
 pub mod triggers;
 pub mod views;
 pub mod watcher;

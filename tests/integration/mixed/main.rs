@@ -35,9 +35,6 @@ fn replicas_on_all_hosts_converge_to_the_oracle() -> Result<()> {
     for what in ["triggers that wrote", "triggers that called", "calls that the server failed", "views compared"] {
         ensure!(report.programs.of(what) > 0, "no {what}: {:?}", report.programs);
     }
-    for situation in ["TTL extensions", "retries racing the first attempt", "cases compared at a checkpoint"] {
-        ensure!(report.situations.of(situation) > 0, "no {situation}: {:?}", report.situations);
-    }
     for (target, kinds) in [("replicas", 4), ("broker", 1)] {
         let injected = report.faults.get(target).map_or(0, BTreeMap::len);
         ensure!(

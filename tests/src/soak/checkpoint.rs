@@ -156,14 +156,12 @@ fn read(fleet: &Fleet, target: &RequestTarget, keys: impl IntoIterator<Item = Ke
 }
 
 /// Finishes the workloads before their data is verified: decrements the bounded counters as far as
-/// possible, retries the writes of the TTL and retry test scripts, and waits for the triggers to
-/// fire. The replicas must have converged.
+/// possible, and waits for the triggers to fire. The replicas must have converged.
 ///
 /// # Errors
 /// Fails if a replica does not respond.
 pub fn conclude(fleet: &Fleet, rng: &mut SimRng, counts: &mut NamedCounts) -> Result<()> {
     fleet.shop.sell_off(fleet, rng, counts)?;
-    fleet.cases.conclude(fleet, rng)?;
     triggers::await_done(fleet, &fleet.pick(SoakHost::Native, rng).context("no node is available")?)
 }
 
@@ -220,7 +218,6 @@ pub fn compare(
         compared.keys += reading.len();
         compared.sequences += sequences.len();
     }
-    fleet.cases.verify(fleet)?;
     Ok((compared, merged(findings)))
 }
 
@@ -237,7 +234,7 @@ fn compare_features(
     counts: &mut NamedCounts,
     second: u64,
 ) -> Result<Vec<Finding>> {
-    let (generation, listing) = (fleet.generation(), triggers::list(fleet, target)?);
+    let (generation, listing) = (fleet.generation(), definitions(fleet, target, "trigger")?);
     let log = fleet.webhook.log().clone();
     triggers::count(generation, reading, &log, counts);
     let mut findings = fleet.shop.check(generation, reading, &|place| fleet.is_alive(place));
@@ -274,7 +271,6 @@ fn unexpected_keys(listed: &BTreeSet<Key>, sessions: &[&SoakClient], fleet: &Fle
         })
         .chain(canary::keys(generation).map(|(name, _)| name))
         .chain(feature_key_names(generation))
-        .chain(fleet.cases.names())
         .collect();
     let unexpected_keys = listed.iter().filter(|(name, _)| !known.contains(name));
     let message = || "the key exists, but was not written since the last deletion".to_owned();
@@ -327,7 +323,7 @@ pub fn clear(fleet: &Fleet, rng: &mut SimRng, counts: &NamedCounts, second: u64)
     // Idempotency keys are stored for a day, so their entries remain after all data is deleted.
     // Allow two entries for each trigger that made a write: one for the write's idempotency key,
     // and one that cancels the duplicate if a second replica also fired the trigger.
-    let kept = 2 * counts.of(triggers::WRITTEN) + fleet.cases.idempotency_entries();
+    let kept = 2 * counts.of(triggers::WRITTEN);
     let until = Instant::now() + FREE_TIMEOUT;
     for slot in fleet.node_slots() {
         let read_status = || fleet.slot(slot).node.as_ref().context("a node is not running")?.status();

@@ -19,7 +19,6 @@ use dayfly_core::http::Request;
 use serde_json::Value;
 
 use super::canary::{self, Denial};
-use super::cases::{self, Cases};
 use super::client::FIRST_GENERATION;
 use super::event_log::SoakEventLog;
 use super::finding::FindingKind;
@@ -28,7 +27,6 @@ use super::outages::Outages;
 use super::recovery::RecoveryCluster;
 use super::settings::SoakSettings;
 use super::shop::Shop;
-use super::timeline::Timeline;
 use super::webhook::WebhookServer;
 use super::write::SoakHost;
 use super::{triggers, views};
@@ -172,10 +170,6 @@ pub struct Fleet {
     pub recovery: Mutex<RecoveryCluster>,
     /// The record of the clients' bounded counter decrements.
     pub shop: Shop,
-    /// The results of the scripts that combine TTLs, retries and deletion.
-    pub cases: Cases,
-    /// The intervals in which replicas were down or had a wrong clock.
-    pub timeline: Timeline,
     /// The only server that triggers may call.
     pub webhook: WebhookServer,
     /// The chronological log of events and findings.
@@ -221,8 +215,6 @@ impl Fleet {
             outages: Outages::default(),
             recovery: Mutex::default(),
             shop: Shop::default(),
-            cases: Cases::default(),
-            timeline: Timeline::default(),
             webhook,
             log,
         };
@@ -359,7 +351,6 @@ impl Fleet {
         canary::populate(url, generation)?;
         self.shop.open(url, generation)?;
         views::define(url, generation)?;
-        cases::define_view(url, generation)?;
         triggers::define(url, generation, &self.webhook)
     }
 

@@ -56,11 +56,6 @@ pub struct SoakReport {
     pub purchases: CountTable,
     /// Statistics on bounded counters, triggers and views, collected whenever the data is verified.
     pub programs: NamedCounts,
-    /// Counts of scripted cases, by data type and by whether they test TTLs or retries.
-    pub cases: CountTable,
-    /// How often each named situation, such as a retry racing its first attempt, occurred in the
-    /// scripted test cases.
-    pub situations: NamedCounts,
     /// Counts of reads, grouped by the guarantee that the read checked and then by outcome.
     pub reads: CountTable,
     /// Counts of injected faults, grouped by the affected part of the system and then by kind.
@@ -129,9 +124,6 @@ impl fmt::Display for SoakReport {
         table(f, "purchases by host", &self.purchases)?;
         writeln!(f, "\nbounded counters, triggers and views")?;
         self.programs.0.iter().try_for_each(|(what, number)| writeln!(f, "  {what:<40} {number:>9}"))?;
-        table(f, "cases by type", &self.cases)?;
-        writeln!(f, "\nTTLs, retries and deletion")?;
-        self.situations.0.iter().try_for_each(|(what, number)| writeln!(f, "  {what:<44} {number:>5}"))?;
         table(f, "reads", &self.reads)?;
         table(f, "faults", &self.faults)?;
         let lives: Vec<String> = self.lives.iter().map(|(host, lives)| format!("{host} {lives}")).collect();

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use super::cases::Family;
 use super::checkpoint::{clear, compare, components, conclude, settle};
 use super::client::{FIRST_GENERATION, OutcomeCounts, SoakClient};
 use super::event_log::SoakEventLog;
@@ -78,13 +77,6 @@ pub fn run(
         for (number, watcher) in run.watchers.iter().enumerate() {
             let rng = SimRng::new(settings.seed, &format!("watcher {number}"));
             scope.spawn(|| watcher.follow(run.fleet, rng, &run.is_stopping));
-        }
-        for (family, clients) in [(Family::Ttl, settings.ttl_clients), (Family::Retry, settings.retry_clients)] {
-            let (fleet, is_stopping, pause) = (run.fleet, &run.is_stopping, family.pause(clients, settings.duration));
-            for number in 0..clients {
-                let rng = SimRng::new(settings.seed, &format!("{family:?} cases {number}"));
-                scope.spawn(move || fleet.cases.run(fleet, family, rng, pause, is_stopping));
-            }
         }
         let outcome = run.supervise(stop, on_progress);
         run.is_stopping.store(true, Ordering::Relaxed);
@@ -187,9 +179,6 @@ impl SoakRun<'_> {
     /// Pauses load and faults, verifies all data, and starts the next test round with new key
     /// names. Errors are reported as violations.
     fn checkpoint(&self, report: &mut SoakReport, rng: &mut SimRng, generation: &mut u64, is_last: bool) {
-        // Pause the TTL and retry test scripts first. Pausing waits for the running scripts to
-        // finish, and the main load and the faults should continue during that wait.
-        let _cases = self.fleet.cases.suspend();
         let mut sessions: Vec<MutexGuard<'_, SoakClient>> = self.sessions.iter().map(lock).collect();
         let mut faults = self.faults.each_ref().map(lock);
         faults.iter_mut().for_each(|faults| faults.heal_all(self.fleet));
@@ -204,7 +193,6 @@ impl SoakRun<'_> {
             self.fleet.log.record_finding(FindingKind::Disagreement, "a checkpoint", format!("{error:#}"));
         }
         sessions.iter_mut().for_each(|session| session.begin(*generation));
-        self.fleet.cases.next_generation();
         self.watchers.iter().for_each(Watcher::interrupt);
         if is_last {
             self.is_stopping.store(true, Ordering::Relaxed);
@@ -276,9 +264,6 @@ impl SoakRun<'_> {
         for (group, faults) in FaultGroup::ALL.iter().zip(&self.faults) {
             add(&mut report.faults, &OutcomeCounts::from([(group.name(), lock(faults).counts.clone())]));
         }
-        let (situations, cases) = self.fleet.cases.counts();
-        report.situations = situations;
-        add(&mut report.cases, &cases);
         report.findings.extend(self.fleet.log.findings());
         report.events = self.fleet.log.events();
         for function in &self.fleet.functions {

@@ -28,10 +28,6 @@ pub struct SoakSettings {
     pub applications: usize,
     /// The number of clients that generate the main load.
     pub clients: usize,
-    /// The number of clients that run test scripts for TTLs.
-    pub ttl_clients: u32,
-    /// The number of clients that run test scripts for retried writes.
-    pub retry_clients: u32,
     /// The number of clients that follow a counter through an event stream.
     pub watchers: usize,
     /// The mean delay between two requests of a client.
@@ -71,8 +67,6 @@ impl SoakSettings {
             layers: 2,
             applications: 4,
             clients: 8,
-            ttl_clients: 10,
-            retry_clients: 6,
             watchers: 6,
             pause: Duration::from_millis(60),
             kinds: SoakFaultKind::all(),

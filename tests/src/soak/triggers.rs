@@ -15,7 +15,7 @@ use super::finding::{Finding, FindingKind, Key, Reading};
 use super::fleet::{Fleet, RequestTarget};
 use super::report::NamedCounts;
 use super::webhook::{WebhookCall, WebhookLog, WebhookServer};
-use super::{canary, cases, concurrent, views};
+use super::{canary, concurrent, views};
 use crate::simulation::client::read_request;
 
 /// The number of trigger thresholds. On a busy machine, a test round ends before the watched
@@ -70,17 +70,6 @@ pub fn define(url: &str, generation: u64, webhook: &WebhookServer) -> Result<()>
     Ok(())
 }
 
-/// Lists the triggers, except those that the TTL and retry test scripts define and check
-/// themselves.
-///
-/// # Errors
-/// Fails if the replica does not respond.
-pub fn list(fleet: &Fleet, target: &RequestTarget) -> Result<TriggerListing> {
-    let (mut listing, of_cases) = (definitions(fleet, target, "trigger")?, cases::prefix(fleet.generation()));
-    listing.retain(|name, _| !name.starts_with(&of_cases));
-    Ok(listing)
-}
-
 /// Waits until every trigger whose threshold has been reached has finished its action. A timeout is
 /// not an error here, because [`check`] reports the unfinished triggers.
 ///
@@ -94,7 +83,7 @@ pub fn await_done(fleet: &Fleet, target: &RequestTarget) -> Result<()> {
         trigger["state"] == "done"
             || trigger["state"] == "waiting" && trigger["definition"]["when"]["until"].as_u64() > Some(count)
     };
-    while !list(fleet, target)?.values().all(is_at_rest) && Instant::now() < until {
+    while !definitions(fleet, target, "trigger")?.values().all(is_at_rest) && Instant::now() < until {
         thread::sleep(POLL);
     }
     Ok(())

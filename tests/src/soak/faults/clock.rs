@@ -2,7 +2,6 @@
 
 use std::env;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 
@@ -27,11 +26,10 @@ fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
     let (slot, duration) = (context.killable_slot(SoakHost::Native), context.between(LIFE_MS));
     let sign = if context.rng.below(2) == 0 { '-' } else { '+' };
     let seconds = 1 + context.rng.below(OFFSET_MAX_S);
-    let (offset, ahead) = (format!("{sign}{seconds}"), Duration::from_secs(if sign == '+' { seconds } else { 0 }));
+    let offset = format!("{sign}{seconds}");
     let Some(previous) = context.take_awake(slot) else { return Ok(None) };
     previous.kill()?;
     let fleet = context.fleet;
-    let wrong_clock = fleet.timeline.begin_wrong_clock();
     start(|| {
         let mut command = Command::new(program_file()?);
         command.env("LD_PRELOAD", &library).env("FAKETIME", &offset).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
@@ -43,7 +41,6 @@ fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
         let mut guard = fleet.slot(slot);
         let (is_frozen, overslept) = (guard.frozen.is_some(), guard.exceeded_retention);
         let Some(node) = guard.node.take_if(|node| node.name() == name) else {
-            fleet.timeline.end_wrong_clock(wrong_clock, ahead);
             return Ok(format!("{name} has already stopped"));
         };
         drop(guard);
@@ -53,7 +50,6 @@ fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
         } else {
             leave::shut_down(fleet, node, overslept, false)?
         };
-        fleet.timeline.end_wrong_clock(wrong_clock, ahead);
         start(|| fleet.start_node(slot))?;
         Ok(ended)
     });

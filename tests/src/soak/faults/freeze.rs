@@ -72,7 +72,6 @@ pub(super) fn stop(context: &mut FaultContext<'_>, slot: usize, duration: Durati
             return Ok(format!("{name} was killed while it was frozen"));
         };
         node.thaw()?;
-        fleet.timeline.returned_after(since.elapsed());
         guard.exceeded_retention |= since.elapsed() >= Duration::from_secs(SoakSettings::RETENTION_S);
         guard.frozen = None;
         Ok(format!("{name} is resumed"))

@@ -1,5 +1,5 @@
 //! A fault that kills a node and later restarts it from its data directory. Its state then lacks
-//! all changes made in between, such as TTL extensions and deletions.
+//! all changes made in between, such as deletions.
 
 use std::path::Path;
 use std::process::Command;
@@ -19,8 +19,7 @@ pub(super) const KIND: SoakFaultKind =
 
 /// The range of the time for which the node runs before it is killed, in milliseconds.
 const RUNS_MS: (u64, u64) = (3_000, 6_000);
-/// The range of the downtime in milliseconds. It can be long enough for an item with a short TTL to
-/// expire and, 20 s later, be freed by the other replicas while this node is down.
+/// The range of the downtime in milliseconds.
 const DOWN_MS: (u64, u64) = (5_000, 30_000);
 
 /// Replaces a node with one that saves its state, and schedules that node's kill and restart.
@@ -45,8 +44,6 @@ fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
     context.later(runs + down, move |fleet| {
         let Some(killed_at) = killed_at.get() else { return Ok(format!("slot {slot} needs no restart")) };
         let name = start_in(fleet, slot, &directory.state())?;
-        fleet.timeline.returned_after(killed_at.elapsed());
-        fleet.cases.count("nodes restarted from old state");
         fleet.slot(slot).directory = Some(directory);
         Ok(format!("{name} has restarted from state that is {:.1} s old", killed_at.elapsed().as_secs_f64()))
     });

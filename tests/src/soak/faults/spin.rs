@@ -1,8 +1,6 @@
 //! Faults for Spin applications: evicting all instances, and freezing or killing the runtime
 //! process.
 
-use std::time::Instant;
-
 use anyhow::Result;
 
 use super::kill::ABSENCE_MS;
@@ -38,14 +36,12 @@ fn freeze(context: &mut FaultContext<'_>) -> Result<Option<String>> {
     application.freeze()?;
     guard.is_frozen = true;
     drop(guard);
-    let since = Instant::now();
     context.later(duration, move |fleet| {
         let mut guard = fleet.spin(slot);
         let Some(application) = guard.application.as_ref().filter(|_| guard.is_frozen) else {
             return Ok(format!("application {slot} was killed while it was frozen"));
         };
         application.thaw()?;
-        fleet.timeline.returned_after(since.elapsed());
         guard.is_frozen = false;
         Ok(format!("application {slot} is resumed"))
     });
