@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dayfly_conformance::expectation::percent_encode;
 use dayfly_tests::client::RawHttpClient;
-use dayfly_tests::sequential_model::{Key, list_keys};
+use dayfly_tests::listing::{Key, list_keys};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

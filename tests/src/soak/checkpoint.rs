@@ -18,8 +18,8 @@ use super::report::NamedCounts;
 use super::sequential::WriteSequence;
 use super::write::SoakHost;
 use super::{canary, concurrent, shop, triggers, views};
+use crate::listing::list_keys;
 use crate::rng::SimRng;
-use crate::sequential_model::list_keys;
 use crate::simulation::client::{get_request, read_request};
 use crate::status::StatusResponse;
 
