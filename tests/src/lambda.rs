@@ -1,18 +1,14 @@
 //! Runs conformance scenarios on the AWS Lambda host, as a function or as a layer.
 //!
 //! The simulator may freeze an idle environment between any two steps. A kill is a SIGKILL, as when
-//! Lambda reclaims an environment. Scenarios without freezes and kills also run under `cargo lambda
-//! watch`.
+//! Lambda reclaims an environment.
 
 use anyhow::Result;
 use dayfly_conformance::backend::{Runner, TestBackend};
-use dayfly_conformance::control::ControlStep;
 use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_conformance::scenario::ConformanceScenario;
-use dayfly_conformance::step::ScenarioStep;
 use serde_json::{Value, json};
 
-use crate::cargo_lambda::CargoLambdaLauncher;
 use crate::function::{FunctionCode, SimulatedFunction};
 use crate::host_settings::HostSettingPair;
 use crate::node::fresh_cluster;
@@ -23,12 +19,12 @@ use crate::serverless::{self, EnvironmentLauncher, FunctionStage, ServerlessEnvi
 const LINGER: &str = "quiet:0.05";
 
 /// Returns an event that keeps a function awake for `seconds`.
-pub fn wake_event(seconds: f64) -> Value {
+fn wake_event(seconds: f64) -> Value {
     json!({"wake": {"seconds": seconds}})
 }
 
 /// Converts host settings to the function's environment variables.
-pub fn variables(settings: &[HostSettingPair]) -> Vec<(String, String)> {
+fn variables(settings: &[HostSettingPair]) -> Vec<(String, String)> {
     let variable = |(name, value): &HostSettingPair| {
         (format!("DAYFLY_{}", name.to_ascii_uppercase().replace('-', "_")), value.clone())
     };
@@ -98,8 +94,6 @@ impl ServerlessEnvironment for SimulatedFunction {
 pub enum LambdaRunner {
     /// Uses a simulator that freezes processes between events and can kill them.
     Simulator,
-    /// Uses `cargo lambda watch`.
-    Watch,
     /// Uses the simulator, with a Python handler that passes each request on to the layer.
     Layer,
 }
@@ -108,23 +102,11 @@ impl Runner for LambdaRunner {
     fn name(&self) -> &'static str {
         match self {
             Self::Simulator => "lambda",
-            Self::Watch => "lambda-watch",
             Self::Layer => "layer",
         }
     }
 
     fn skip_reason(&self, scenario: &ConformanceScenario) -> Option<String> {
-        let mut acts = scenario.steps.iter().filter_map(|line| match &line.step {
-            ScenarioStep::Control(act) => Some(&**act),
-            ScenarioStep::CheckResponse(_)
-            | ScenarioStep::Settle(_)
-            | ScenarioStep::CheckMembers(_)
-            | ScenarioStep::CheckDigests(_)
-            | ScenarioStep::CheckTraffic(_) => None,
-        });
-        if *self == Self::Watch && acts.any(needs_process_control) {
-            return Some("this emulator cannot freeze or kill environments".to_owned());
-        }
         serverless::refuses(scenario)
     }
 
@@ -133,17 +115,11 @@ impl Runner for LambdaRunner {
     }
 
     fn open(&self, scenario: &ConformanceScenario, _seed: u64) -> Result<Box<dyn TestBackend>> {
-        let cluster = fresh_cluster(&scenario.name);
-        let environments: Box<dyn EnvironmentLauncher> = match self {
-            Self::Simulator => Box::new(SimulatorLauncher { cluster, code: FunctionCode::default() }),
-            Self::Layer => Box::new(SimulatorLauncher { cluster, code: FunctionCode::layer_test_handler()? }),
-            Self::Watch => Box::new(CargoLambdaLauncher::start(&cluster)?),
+        let code = match self {
+            Self::Simulator => FunctionCode::default(),
+            Self::Layer => FunctionCode::layer_test_handler()?,
         };
-        Ok(Box::new(FunctionStage::new(scenario, environments)))
+        let launcher = SimulatorLauncher { cluster: fresh_cluster(&scenario.name), code };
+        Ok(Box::new(FunctionStage::new(scenario, Box::new(launcher))))
     }
-}
-
-/// Returns whether the action needs an emulator that can freeze and kill environments.
-fn needs_process_control(act: &ControlStep) -> bool {
-    matches!(act, ControlStep::Freeze(_) | ControlStep::Thaw(_) | ControlStep::Kill(_))
 }

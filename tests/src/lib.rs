@@ -4,7 +4,6 @@
 pub mod application;
 pub mod bench;
 pub mod bucket_only;
-pub mod cargo_lambda;
 pub mod client;
 pub mod component;
 pub mod control;

@@ -7,8 +7,7 @@ use dayfly_conformance::scenario::ConformanceScenario;
 pub const VARIABLE: &str = "DAYFLY_TEST_SAMPLE";
 
 /// Each sampled runner, and the runner of the same host that runs every scenario.
-pub const SAMPLED: [(&str, &str); 4] =
-    [("program", "native"), ("node", "native"), ("lambda-watch", "lambda"), ("layer", "lambda")];
+pub const SAMPLED: [(&str, &str); 3] = [("program", "native"), ("node", "native"), ("layer", "lambda")];
 
 /// A sample has one in this many of the remaining scenarios.
 const STRIDE: usize = 8;

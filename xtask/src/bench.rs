@@ -102,7 +102,7 @@ pub fn run(workspace: &Workspace, forced: Option<ToolchainKind>, args: &BenchArg
         let mut cargo = cargo_on_tests("bench");
         cargo.args(["--bench", bench, "--"]).args(args.arguments());
         if [LAMBDA, BUCKET].contains(&bench) {
-            let packager = Packager::find_or_install(workspace, Bootstrap::Deployed)?;
+            let packager = Packager::new(workspace, Bootstrap::Deployed);
             let zip = packager.build(forced, PackageArchitecture::X86_64)?;
             packager.export_to(&zip, &mut cargo)?;
             cargo.env(ZIP_VARIABLE, &zip);

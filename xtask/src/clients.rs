@@ -134,7 +134,7 @@ pub fn python_tools(workspace: &Workspace) -> Result<Virtualenv> {
 pub fn export_platforms(workspace: &Workspace, toolchain: &Toolchain, command: &mut Command) -> Result<()> {
     let component = BuiltComponent::build(workspace, toolchain)?;
     let program = DayflyBinary::build_for_tests(workspace, &component)?;
-    let packager = Packager::find_or_install(workspace, Bootstrap::OfTestBuild)?;
+    let packager = Packager::new(workspace, Bootstrap::OfTestBuild);
     packager.export_to(&packager.package_x86_64(&program)?, command)?;
     SpinPackage::package_newest(workspace, toolchain, &component)?.export_to(command);
     Ok(())

@@ -20,9 +20,6 @@ const DIRECTORY_VARIABLE: &str = "DAYFLY_TEST_LAMBDA";
 /// Environment variable that makes tests run the packaged `bootstrap` instead of the one built with
 /// them.
 const BOOTSTRAP_VARIABLE: &str = "DAYFLY_BOOTSTRAP";
-/// Environment variable that passes the path of cargo-lambda to tests. Its `lambda watch` command
-/// emulates Lambda.
-const EMULATOR_VARIABLE: &str = "DAYFLY_TEST_CARGO_LAMBDA";
 /// Environment variable that passes the directory of the unpacked layer to tests.
 const LAYER_VARIABLE: &str = "DAYFLY_TEST_LAYER";
 /// Environment variable that passes the interpreter of [`python`] to tests.
@@ -91,13 +88,12 @@ pub enum Bootstrap {
 
 pub struct Packager<'a> {
     workspace: &'a Workspace,
-    tools: Virtualenv,
     bootstrap: Bootstrap,
 }
 
 impl<'a> Packager<'a> {
-    pub fn find_or_install(workspace: &'a Workspace, bootstrap: Bootstrap) -> Result<Self> {
-        Ok(Self { workspace, tools: Virtualenv::find_or_install(workspace, "cargo-lambda", &TOOLS)?, bootstrap })
+    pub fn new(workspace: &'a Workspace, bootstrap: Bootstrap) -> Self {
+        Self { workspace, bootstrap }
     }
 
     /// Builds a `dayfly` that can precompile for `architecture`, and creates the zip.
@@ -171,19 +167,18 @@ impl<'a> Packager<'a> {
     /// also checks that an independent implementation can read the archive.
     pub fn unpack(&self, zip: &Path) -> Result<PathBuf> {
         let directory = self.workspace.cleared(zip.with_extension("unpacked"))?;
-        command::run(self.tools.command("python")?.args(["-c", UNPACK]).arg(zip).arg(&directory))?;
+        command::run(python(self.workspace)?.command("python")?.args(["-c", UNPACK]).arg(zip).arg(&directory))?;
         Ok(directory)
     }
 
     /// Unpacks the function's x86-64 zip and the matching layer, and exports their locations and
-    /// those of cargo-lambda and the Python runtime to a test command.
+    /// that of the Python runtime to a test command.
     pub fn export_to(&self, zip: &Path, command: &mut Command) -> Result<()> {
         let directory = self.unpack(zip)?;
         command
             .env(LAYER_VARIABLE, self.unpack(&self.package_layer(PackageArchitecture::X86_64)?)?)
             .env(PYTHON_VARIABLE, python(self.workspace)?.path("python"))
             .env(BOOTSTRAP_VARIABLE, directory.join(FILES[0]))
-            .env(EMULATOR_VARIABLE, self.tools.path("cargo-lambda"))
             .env(DIRECTORY_VARIABLE, directory);
         Ok(())
     }
@@ -213,7 +208,7 @@ impl<'a> Packager<'a> {
             ensure!(has_target(workspace, target), missing);
         }
         let target = self.root().join("cargo");
-        let mut build = self.tools.command("cargo-lambda")?;
+        let mut build = Virtualenv::find_or_install(workspace, "cargo-lambda", &TOOLS)?.command("cargo-lambda")?;
         build.current_dir(&self.workspace.root).args(["lambda", "build", "--profile", "lambda"]);
         build
             .args(["--package", "dayfly-lambda", "--bin", FILES[0], "--flatten", FILES[0], "--lambda-dir"])

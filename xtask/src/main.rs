@@ -302,7 +302,7 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
             other: Some(ref kind @ (PackageKind::Lambda { arm64 } | PackageKind::LambdaLayer { arm64 })),
             ..
         } => {
-            let packager = Packager::find_or_install(&workspace, Bootstrap::Deployed)?;
+            let packager = Packager::new(&workspace, Bootstrap::Deployed);
             let architecture = if arm64 { PackageArchitecture::Arm64 } else { PackageArchitecture::X86_64 };
             packager.build(toolchain, architecture)?;
             if matches!(kind, PackageKind::LambdaLayer { .. }) {

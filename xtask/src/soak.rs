@@ -59,7 +59,7 @@ pub fn exec_soak(
 }
 
 fn prepare(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltComponent) -> Result<Command> {
-    let packager = Packager::find_or_install(workspace, Bootstrap::Deployed)?;
+    let packager = Packager::new(workspace, Bootstrap::Deployed);
     // This builds all binaries, including the soak test and the Spin emulator.
     let zip = packager.package_x86_64(&DayflyBinary::build_for_tests(workspace, component)?)?;
     let applications = SpinPackage::package_all(workspace, toolchain, component)?;

@@ -46,13 +46,12 @@ const SAMPLE_VARIABLE: &str = "DAYFLY_TEST_SAMPLE";
 
 /// Test binaries that run only with `--ci` or `--all`. Most need the Lambda or the Spin package.
 /// `restart` spends minutes waiting for the broker.
-const SLOW_BINARIES: [&str; 14] = [
+const SLOW_BINARIES: [&str; 13] = [
     "bucket",
     "deployments",
     "hosted",
     "keeper",
     "lambda",
-    "lambda_watch",
     "mixed",
     "restart",
     "security",

@@ -46,7 +46,6 @@ fn main() -> Result<()> {
         Arc::new(NodeRunner),
         Arc::new(EmbeddedRunner),
         Arc::new(LambdaRunner::Simulator),
-        Arc::new(LambdaRunner::Watch),
         Arc::new(LambdaRunner::Layer),
         Arc::new(SpinRunner(SpinRuntime::Emulator)),
         Arc::new(SpinRunner(SpinRuntime::Real)),

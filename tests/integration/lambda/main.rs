@@ -19,7 +19,7 @@ use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
 use dayfly_test_support::throttle::throttle_on;
 use dayfly_tests::control::control;
-use dayfly_tests::function::{FunctionCode, InvocationResult, SimulatedFunction, read_response, tokio};
+use dayfly_tests::function::{FunctionCode, InvocationResult, SimulatedFunction, read_response, tokio, url_event};
 use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
 use serde_json::{Value, json};
 
@@ -75,6 +75,11 @@ fn function_reads_writes_and_reports_its_location() -> Result<()> {
         (&member["host"], &member["region"], &member["zone"]) == (&json!("lambda"), &json!("eu-north-1"), &json!("z1"))
     );
     ensure!(Some(member["name"].as_str().context("no name")?) == response.header("dayfly-replica"), "{body}");
+
+    // `cargo lambda watch` requires `cookies` in a function URL's response.
+    let request = TestRequest { method: "GET".into(), path: "/v1/keys".into(), ..TestRequest::default() };
+    let response = function.invoke(url_event(&request))?.response()?;
+    ensure!(response["cookies"] == json!([]), "{response}");
 
     // Use the event format of an API Gateway REST API.
     let event = json!({"httpMethod": "GET", "path": "/v1/keys", "multiValueQueryStringParameters": {"prefix": ["a/"]}});

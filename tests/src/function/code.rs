@@ -15,7 +15,7 @@ use super::{bootstrap_file, component_directory};
 pub const PYTHON_VARIABLE: &str = "DAYFLY_TEST_LAMBDA_PYTHON";
 
 /// Starts AWS's Python runtime client. It decodes only events of type `application/json`, which
-/// Lambda sends but the emulators do not, so this makes it ignore the type.
+/// Lambda sends but the simulator does not, so this makes it ignore the type.
 const PYTHON_RUNTIME: &str = "
 import sys
 from awslambdaric.__main__ import main

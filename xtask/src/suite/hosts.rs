@@ -46,7 +46,7 @@ impl<'a> OtherHosts<'a> {
         let mut hosts = Self {
             workspace,
             args,
-            packager: Packager::find_or_install(workspace, bootstrap)?,
+            packager: Packager::new(workspace, bootstrap),
             has_object_stores: object_stores::export_to(workspace, &mut environment)?,
             environment,
             jobs: Vec::new(),
