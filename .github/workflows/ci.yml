@@ -14,9 +14,6 @@ jobs:
       options: --init
     steps:
       - uses: actions/checkout@v4
-        with:
-          # An upgrade test compares the sources with those of a release.
-          fetch-depth: 0
       - uses: ./.github/actions/setup
       - run: .ci/run
   dependencies:

@@ -157,8 +157,8 @@ enum XtaskCommand {
     /// Test rolling upgrades, with replicas of an earlier version and the current one in one
     /// cluster.
     Upgrade {
-        /// Earlier commits to build and test against, such as HEAD^. Defaults to the stored
-        /// components of those in tests/upgrade.toml.
+        /// Earlier commits to build and test against, such as HEAD^. Defaults to the previous
+        /// release, which tests/upgrade.toml names.
         commits: Vec<String>,
     },
     /// Write the fixture tests/fixtures/stored/NAME with this version, for testing later versions

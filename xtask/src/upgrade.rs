@@ -1,5 +1,5 @@
-//! Provides the replica components of earlier commits for the rolling upgrade tests. Those of the
-//! pinned commits are stored in the repository. Others are built from git with the current
+//! Provides the replica components of earlier commits for the rolling upgrade tests. That of the
+//! previous release is stored in the repository. Others are built from git with the current
 //! toolchain, and cached.
 
 use std::env;
@@ -19,9 +19,9 @@ use crate::workspace::Workspace;
 /// file is in a directory named after its commit.
 const VARIABLE: &str = "DAYFLY_TEST_EARLIER";
 
-/// The file that lists the commits that are always tested.
-const PINS: &str = "tests/upgrade.toml";
-/// The directory that holds their components.
+/// The file that names the previous release.
+const PIN: &str = "tests/upgrade.toml";
+/// The directory that holds its component.
 const STORED: &str = "tests/fixtures/components";
 
 /// Path of the component built from an earlier commit.
@@ -29,19 +29,18 @@ const STORED: &str = "tests/fixtures/components";
 pub struct EarlierBuild(PathBuf);
 
 impl EarlierBuild {
-    /// Returns the stored components of the commits listed in [`PINS`].
-    pub fn pinned(workspace: &Workspace) -> Result<Vec<Self>> {
-        let text = fs::read_to_string(workspace.root.join(PINS)).with_context(|| format!("cannot read {PINS}"))?;
-        let stored = |commit: String| {
-            let path = workspace.root.join(STORED).join(&commit).join("dayfly-replica.wasm");
-            ensure!(
-                path.is_file(),
-                "{PINS} pins {commit}, but its component is not stored: run `cargo xtask upgrade {commit}`, and copy \
-                 target/earlier/{commit} into {STORED}"
-            );
-            Ok(Self(path))
-        };
-        commits(&text).with_context(|| format!("in {PINS}"))?.into_iter().map(stored).collect()
+    /// Returns the stored component of the release in [`PIN`].
+    pub fn pinned(workspace: &Workspace) -> Result<Self> {
+        let text = fs::read_to_string(workspace.root.join(PIN)).with_context(|| format!("cannot read {PIN}"))?;
+        let pin: toml::Table = text.parse().with_context(|| format!("in {PIN}"))?;
+        let commit = pin.get("commit").and_then(toml::Value::as_str).with_context(|| format!("{PIN} has no commit"))?;
+        let path = workspace.root.join(STORED).join(commit).join("dayfly-replica.wasm");
+        ensure!(
+            path.is_file(),
+            "{PIN} pins {commit}, but its component is not stored: run `cargo xtask upgrade {commit}`, and copy \
+             target/earlier/{commit} into {STORED}"
+        );
+        Ok(Self(path))
     }
 
     /// Builds the component of a commit, unless it is already cached.
@@ -69,11 +68,11 @@ pub fn export_to(earlier: &[EarlierBuild], command: &mut Command) -> Result<()> 
     Ok(())
 }
 
-/// Runs the rolling upgrade tests against `revisions`, or against the commits in [`PINS`] if none
+/// Runs the rolling upgrade tests against `revisions`, or against the previous release if none
 /// are given.
 pub fn test(workspace: &Workspace, toolchain: &Toolchain, revisions: &[String]) -> Result<()> {
     let earlier = match revisions {
-        [] => EarlierBuild::pinned(workspace)?,
+        [] => vec![EarlierBuild::pinned(workspace)?],
         _ => revisions
             .iter()
             .map(|revision| EarlierBuild::build(workspace, toolchain, revision))
@@ -83,17 +82,6 @@ pub fn test(workspace: &Workspace, toolchain: &Toolchain, revisions: &[String]) 
     let mut test = test_build::cargo(workspace, &component, "test");
     export_to(&earlier, &mut test)?;
     command::run(test.args(["--test", "upgrade", "--", crate::test_binary::WITH_SERVICES]))
-}
-
-/// Parses the commit hashes from the contents of `tests/upgrade.toml`.
-fn commits(text: &str) -> Result<Vec<String>> {
-    let pins: toml::Table = text.parse()?;
-    let pins = pins.get("earlier").and_then(toml::Value::as_array).context("the array `earlier` is missing")?;
-    let commit = |pin: &toml::Value| pin.get("commit").and_then(toml::Value::as_str).map(str::to_owned);
-    let commits: Vec<String> =
-        pins.iter().map(|pin| commit(pin).context("a pin has no commit")).collect::<Result<_>>()?;
-    ensure!(!commits.is_empty(), "no commits are listed");
-    Ok(commits)
 }
 
 /// Resolves a revision to its full commit hash, fetching the history if the clone is shallow.
@@ -141,27 +129,4 @@ fn check_out(workspace: &Workspace, commit: &str) -> Result<Workspace> {
     with_index(&["read-tree", commit])?;
     with_index(&["checkout-index", "--all", "--force", &format!("--prefix={}/", root.display())])?;
     Ok(Workspace { root, target: directory.join("build") })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pins_are_parsed_and_an_empty_list_is_rejected() {
-        let text = "[[earlier]]\ncommit = \"a\"\nwire = 1\nwhy = \"b\"\n[[earlier]]\ncommit = \"c\"\n";
-        assert_eq!(commits(text).expect("two pins"), ["a", "c"]);
-        for text in ["", "earlier = []", "[[earlier]]\nwire = 1", "[[earlier]"] {
-            assert!(commits(text).is_err(), "{text:?}");
-        }
-    }
-
-    #[test]
-    fn pinned_commits_are_full_hashes() {
-        let workspace = Workspace::find().expect("a checkout");
-        let text = fs::read_to_string(workspace.root.join(PINS)).expect("the pins can be read");
-        for commit in commits(&text).expect("pins") {
-            assert!(commit.len() == 40 && commit.bytes().all(|byte| byte.is_ascii_hexdigit()), "{commit}");
-        }
-    }
 }

@@ -103,6 +103,9 @@ fn new_features_are_rejected_while_old_member_exists() {
         200,
         "other writes still work"
     );
+    let status: serde_json::Value =
+        serde_json::from_slice(&subject.request(4, "GET", "/v1/status", "").body).expect("the status is JSON");
+    assert!(status["folding"]["waits_for"] == "member" && status["folding"]["member"] == "old", "{status}");
     // Simulate upgrading the old member by delivering a frame that still has the feature version
     // suffix. All members can now decode TTLs, so a write with a TTL must be accepted.
     let woken = earlier.call(5, |replica, turn| replica.wake(Timestamp(BEGIN + 20_000), turn));

@@ -205,19 +205,10 @@ impl<'e> MixedCluster<'e> {
         let body = get(&running.replica, "/v1/status").await?;
         let runtime = self.earlier.runtime(running.side)?;
         ensure!(body["component"] == runtime.component_hash(), "{name} runs the wrong component: {body}");
-        let fast_path_requests = if running.side == Side::Earlier { self.count_fast_path_requests() } else { 0 };
-        let dropped = |kind: &str| body["dropped"][kind].as_u64();
-        let is_all_understood = dropped("broken").is_some_and(|broken| broken <= fast_path_requests)
-            && (dropped("other_cluster"), dropped("other_version")) == (Some(0), Some(0));
+        let is_all_understood =
+            ["broken", "other_cluster", "other_version"].iter().all(|kind| body["dropped"][kind] == 0);
         ensure!(is_all_understood, "{name} did not understand some frames: {body}");
         serde_json::from_value(body).context("the status does not match docs/reference/http-api.md")
-    }
-
-    /// Returns the number of repair requests sent in the compact format. A replica of the earlier
-    /// version drops these because it cannot decode them, and the sender then repeats the request
-    /// in the full format.
-    fn count_fast_path_requests(&self) -> u64 {
-        self.kinds_sent_by(Side::Current).filter(|kind| *kind == "fast-path request").count() as u64
     }
 
     /// Waits until `replica` has written `wanted` snapshots to the broker log.

@@ -3,15 +3,13 @@
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::OnceLock;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use dayfly_engine::{Limits, Runtime};
 use serde::Deserialize;
 
-use crate::cluster::{MixedCluster, Side, config, get};
-use crate::scenarios::block_on;
+use crate::cluster::Side;
 
 /// Environment variable that lists the component files, separated as in `PATH`. Each file is in a
 /// directory named after its commit.
@@ -23,26 +21,17 @@ pub struct EarlierComponent {
     pub commit: String,
     file: PathBuf,
     runtime: OnceLock<Result<Runtime, String>>,
-    has_all_features: OnceLock<bool>,
 }
 
-/// An entry in `tests/upgrade.toml`, which describes a commit that is always tested.
+/// The contents of `tests/upgrade.toml`, which describes the previous release.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct PinnedCommit {
+pub struct PinnedRelease {
+    /// The release's version.
+    pub release: String,
     commit: String,
     /// The wire format version, which is the first byte of the component's frames.
     pub wire: u8,
-    /// The expected result of `EarlierComponent::has_all_features`, which decides which tests run
-    /// for this commit.
-    pub all_features: bool,
-    why: String,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct PinnedCommits {
-    earlier: Vec<PinnedCommit>,
 }
 
 impl EarlierComponent {
@@ -64,7 +53,7 @@ impl EarlierComponent {
         let commit =
             commit.with_context(|| format!("{} is not in a directory named after a commit", file.display()))?;
         ensure!(file.is_file(), "there is no {}: run `cargo xtask upgrade`", file.display());
-        Ok(Self { commit: commit.to_owned(), runtime: OnceLock::new(), has_all_features: OnceLock::new(), file })
+        Ok(Self { commit: commit.to_owned(), runtime: OnceLock::new(), file })
     }
 
     /// Returns the abbreviated commit hash, which prefixes the test names.
@@ -72,40 +61,11 @@ impl EarlierComponent {
         self.commit.get(..7).unwrap_or(&self.commit)
     }
 
-    /// Returns this commit's entry in `tests/upgrade.toml`, if it has one.
-    pub fn pin(&self) -> Result<Option<PinnedCommit>> {
+    /// Returns the pin in `tests/upgrade.toml`, if it names this commit.
+    pub fn pin(&self) -> Result<Option<PinnedRelease>> {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("upgrade.toml");
-        let pins: PinnedCommits = toml::from_str(&fs::read_to_string(path)?)?;
-        for pin in &pins.earlier {
-            ensure!(!pin.why.trim().is_empty(), "upgrade.toml does not say why {} is pinned", pin.commit);
-        }
-        Ok(pins.earlier.into_iter().find(|pin| pin.commit == self.commit))
-    }
-
-    /// Returns whether the component supports TTLs, idempotency keys, folding, views and triggers.
-    ///
-    /// Triggers are the newest of these features, so the first call starts a replica and tries to
-    /// list its triggers. That call must be made outside a Tokio runtime.
-    pub fn has_all_features(&self) -> Result<bool> {
-        if let Some(known) = self.has_all_features.get() {
-            return Ok(*known);
-        }
-        let has_triggers = block_on(async {
-            let mut cluster = MixedCluster::new(self, config());
-            let replica = cluster.start(Side::Earlier).await?;
-            let has_triggers = get(&replica, "/v1/triggers").await.is_ok();
-            cluster.leave(&replica).await.map(|()| has_triggers)
-        })?;
-        Ok(*self.has_all_features.get_or_init(|| has_triggers))
-    }
-
-    /// Returns whether the component's sources are unchanged since this commit, according to git.
-    pub fn has_current_sources(&self) -> Result<bool> {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("the tests are not in a workspace")?;
-        let mut git = Command::new("git");
-        git.current_dir(root).arg("-c").arg(format!("safe.directory={}", root.display()));
-        git.args(["diff", "--quiet", &self.commit, "--", "component/src", "component/*/src/*", "wit/*.wit"]);
-        Ok(git.status().context("cannot run git")?.success())
+        let pin: PinnedRelease = toml::from_str(&fs::read_to_string(path)?)?;
+        Ok((pin.commit == self.commit).then_some(pin))
     }
 
     /// Returns the compiled component for `side`.

@@ -354,10 +354,7 @@ async fn retry_everywhere(cluster: &MixedCluster<'_>, tenants: &[Tenant]) -> Res
     for replica in cluster.awake() {
         for tenant in tenants {
             send(&replica, &tenant.permanent_write()).await?;
-            // Earlier releases reject a retry whose `expires_at` has passed.
-            if system_now_ms() < tenant.deadline {
-                send(&replica, &tenant.expiring_write()).await?;
-            }
+            send(&replica, &tenant.expiring_write()).await?;
         }
     }
     compare(&cluster.settle().await?, &before).context("a retry took effect")

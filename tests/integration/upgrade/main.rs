@@ -1,8 +1,8 @@
 //! Tests rolling upgrades, with an earlier component and the current one running under Wasmtime in
 //! one in-process cluster. There is one test per commit and scenario.
 //!
-//! `cargo xtask test --ci` and `cargo xtask upgrade` build the earlier components from the commits
-//! in `tests/upgrade.toml` or on the command line, and list them in `DAYFLY_TEST_EARLIER`.
+//! `cargo xtask test --ci` and `cargo xtask upgrade` list the earlier components in
+//! `DAYFLY_TEST_EARLIER`: that of the previous release, or those of the commits on the command line.
 
 mod cluster;
 mod earlier;
@@ -14,9 +14,8 @@ mod storage;
 
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::thread;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use dayfly_tests::services;
 use libtest_mimic::{Arguments, Failed, Trial};
 
@@ -31,7 +30,7 @@ fn main() -> ExitCode {
     if !services::are_requested(&arguments) {
         return libtest_mimic::run(
             &arguments,
-            vec![services::skipped("upgrade", "the components of earlier releases")],
+            vec![services::skipped("upgrade", "the component of the previous release")],
         )
         .exit_code();
     }
@@ -47,52 +46,36 @@ fn main() -> ExitCode {
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-/// Returns the tests for all earlier components. The selection depends on each component's
-/// features, so all are compiled first, in parallel.
+/// Returns the tests for all earlier components.
 fn all_trials() -> Result<Vec<Trial>> {
-    let components: Vec<Arc<EarlierComponent>> = EarlierComponent::from_env()?.into_iter().map(Arc::new).collect();
-    thread::scope(|scope| {
-        scope.spawn(dayfly_tests::component::runtime);
-        let threads: Vec<_> = components.iter().map(|earlier| scope.spawn(move || trials(earlier))).collect();
-        let lists = threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a thread panicked"))?);
-        Ok(lists.collect::<Result<Vec<_>>>()?.into_iter().flatten().collect())
-    })
+    Ok(EarlierComponent::from_env()?.into_iter().flat_map(|earlier| trials(&Arc::new(earlier))).collect())
 }
 
-/// Returns the tests that apply to one earlier component.
-fn trials(earlier: &Arc<EarlierComponent>) -> Result<Vec<Trial>> {
+/// Returns the tests for one earlier component.
+fn trials(earlier: &Arc<EarlierComponent>) -> Vec<Trial> {
     use Side::{Current as Now, Earlier as Before};
     let trial = |name: &str, scenario: fn(&EarlierComponent) -> Result<()>| {
         let name = format!("{}::{name}", earlier.short_name());
         let earlier = Arc::clone(earlier);
         Trial::test(name, move || scenario(&earlier).map_err(|error| Failed::from(format!("{error:#}"))))
     };
-    let mut trials = if earlier.has_all_features()? {
-        vec![
-            trial("combined_features_match_the_reference_model", simulated::all_features),
-            trial("a_long_outage_does_not_split_a_mixed_cluster", simulated::long_outage),
-            trial("expire_waits_for_the_upgrade", scenarios::expire),
-            trial("both_share_a_bucket_with_deltas", storage::shared_bucket),
-            trial("both_fold_a_counter_with_a_ttl", features::folding),
-            trial("ttls_are_extended_after_the_upgrade", |earlier| {
-                features::ttls_and_retries(earlier, UpgradeOrder::UpgradeBeforeDeadline)
-            }),
-            trial("ttls_expire_during_the_upgrade", |earlier| {
-                features::ttls_and_retries(earlier, UpgradeOrder::UpgradeAfterDeadline)
-            }),
-            trial("ttls_are_extended_after_a_rollback", |earlier| {
-                features::ttls_and_retries(earlier, UpgradeOrder::RollBack)
-            }),
-            trial("a_stale_replica_does_not_undo_an_extension", features::stale_replica),
-            trial("a_write_sent_to_both_versions_counts_once", features::concurrent_retries),
-        ]
-    } else {
-        vec![
-            trial("writes_that_earlier_cannot_decode_are_rejected", scenarios::formats),
-            trial("folding_waits_until_earlier_is_gone", scenarios::folding),
-        ]
-    };
-    trials.extend([
+    vec![
+        trial("combined_features_match_the_reference_model", simulated::all_features),
+        trial("a_long_outage_does_not_split_a_mixed_cluster", simulated::long_outage),
+        trial("expire_applies_to_data_of_earlier", scenarios::expire),
+        trial("both_share_a_bucket_with_deltas", storage::shared_bucket),
+        trial("both_fold_a_counter_with_a_ttl", features::folding),
+        trial("ttls_are_extended_after_the_upgrade", |earlier| {
+            features::ttls_and_retries(earlier, UpgradeOrder::UpgradeBeforeDeadline)
+        }),
+        trial("ttls_expire_during_the_upgrade", |earlier| {
+            features::ttls_and_retries(earlier, UpgradeOrder::UpgradeAfterDeadline)
+        }),
+        trial("ttls_are_extended_after_a_rollback", |earlier| {
+            features::ttls_and_retries(earlier, UpgradeOrder::RollBack)
+        }),
+        trial("a_stale_replica_does_not_undo_an_extension", features::stale_replica),
+        trial("a_write_sent_to_both_versions_counts_once", features::concurrent_retries),
         trial("component_matches_its_pin", scenarios::is_pinned),
         trial("current_bootstraps_from_earlier", |earlier| scenarios::bootstrap(earlier, Before)),
         trial("earlier_bootstraps_from_current", |earlier| scenarios::bootstrap(earlier, Now)),
@@ -107,6 +90,5 @@ fn trials(earlier: &Arc<EarlierComponent>) -> Result<Vec<Trial>> {
         trial("upgrade_one_by_one_combined", |earlier| scenarios::rolling(earlier, Before, scenarios::COMBINED)),
         trial("roll_back_one_by_one", |earlier| scenarios::rolling(earlier, Now, scenarios::DIRECT)),
         trial("roll_back_one_by_one_combined", |earlier| scenarios::rolling(earlier, Now, scenarios::COMBINED)),
-    ]);
-    Ok(trials)
+    ]
 }

@@ -3,17 +3,16 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use dayfly_engine::contract::{Config, Request};
+use dayfly_engine::contract::Config;
 use dayfly_engine::{MemoryStore, Replica};
-use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::eventually;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::runtime::Runtime as Tokio;
 
-use crate::cluster::{MixedCluster, Side, config, post};
+use crate::cluster::{MixedCluster, Side, config, get, post};
 use crate::earlier::EarlierComponent;
 use crate::load::{CONTENDED, Targets, WorkloadProgress};
 
@@ -59,127 +58,41 @@ async fn compare(cluster: &MixedCluster<'_>, written: &WorkloadProgress) -> Resu
     written.compare("the cluster", &cluster.settle().await?)
 }
 
-/// Checks that the earlier component differs from the current one, and has the features and wire
-/// version that `tests/upgrade.toml` lists for it.
+/// Checks that the pinned release has the wire version that `tests/upgrade.toml` lists, and that
+/// the version in `/v1/status` lets an operator confirm an upgrade from it.
 pub fn is_pinned(earlier: &EarlierComponent) -> Result<()> {
-    let [before, now] = [Side::Earlier, Side::Current].map(|side| earlier.runtime(side));
-    let (before, now) = (before?, now?);
-    // Skip commits not listed in `tests/upgrade.toml`, which may compile to the same component as
-    // this checkout.
+    // Any other commit may have the same version as this checkout.
     let Some(pin) = earlier.pin()? else { return Ok(()) };
-    // The two components are identical only between a release and the next change to the component.
-    let is_distinct = before.component_hash() != now.component_hash();
-    ensure!(is_distinct || earlier.has_current_sources()?, "the pinned component equals the current one");
-    ensure!(earlier.has_all_features()? == pin.all_features, "the component's features differ from its pin");
     block_on(async {
         let mut cluster = MixedCluster::new(earlier, config());
-        let replica = cluster.start(Side::Earlier).await?;
-        let frames = cluster.frames(&replica);
+        let (before, now) = (cluster.start(Side::Earlier).await?, cluster.start(Side::Current).await?);
+        let frames = cluster.frames(&before);
         ensure!(!frames.is_empty(), "the earlier component sent no frames");
         let other = frames.iter().find(|body| body.first() != Some(&pin.wire));
         ensure!(other.is_none(), "the pin has wire version {}, but the component sent {other:?}", pin.wire);
+        let (old, new) = (get(&before, "/v1/status").await?, get(&now, "/v1/status").await?);
+        ensure!(new["version"] == env!("CARGO_PKG_VERSION"), "{new}");
+        ensure!(new["version"] != old["version"], "the version is still that of the release {}", pin.release);
         Ok(())
     })
 }
 
-/// Checks that operations which an earlier version cannot decode are rejected while it is a member,
-/// since it would drop the whole frame.
-pub fn formats(earlier: &EarlierComponent) -> Result<()> {
-    block_on(async {
-        let mut cluster = MixedCluster::new(earlier, config());
-        let now = cluster.start(Side::Current).await?;
-        let before = cluster.start(Side::Earlier).await?;
-        cluster.settle().await?;
-        let put = |path, body| Request { method: "PUT".into(), ..post(path, body) };
-        let requests = [
-            post("/v1/data/orset/online", r#"{"add":["anna"],"expires_in":60}"#),
-            post("/v1/data/ivar/seat", r#"{"set":"anna"}"#),
-            post("/v1/data/map/cart", r#"{"update":{"a":{"type":"gcounter","increment":1,"expires_in":60}}}"#),
-            post("/v1/data/bcounter/stock", r#"{"increment":2}"#),
-            post("/v1/data/bcounter/stock", r#"{"decrement":1}"#),
-            post("/v1/data/lexcounter/level", r#"{"increment":1}"#),
-            post("/v1/data/twopset/guests", r#"{"remove":["ben"]}"#),
-            post("/v1/data/pair/both", r#"{"fst":{"type":"gcounter","increment":1}}"#),
-            post("/v1/data/map/cart", r#"{"update":{"b":{"type":"twopset","add":[1]}}}"#),
-            put("/v1/views/all", r#"{"from":{"prefix":""}}"#),
-            put(
-                "/v1/triggers/at-once",
-                r#"{"when":{"view":"all","until":[]},"write":[{"type":"gcounter","key":"fired","increment":1}]}"#,
-            ),
-        ];
-        for request in &requests {
-            let rejected = now.invoke(request.clone()).await?;
-            let text = String::from_utf8_lossy(&rejected.body);
-            ensure!(rejected.status == 409 && text.contains("needs_upgrade") && text.contains(before.name()), "{text}");
-        }
-        // Check that the rejected writes were neither applied nor sent. `settle` also fails if the
-        // earlier replica received a frame that it could not decode.
-        ensure!(cluster.settle().await?.is_empty(), "something was written");
-        ensure!(cluster.count(&now, "lease") + cluster.count(&now, "delta") == 0, "something was sent");
-        before.leave().await;
-        for request in &requests {
-            let until = Instant::now() + TIMEOUT;
-            while now.invoke(request.clone()).await?.status >= 300 {
-                ensure!(Instant::now() < until, "{} is still rejected", request.path);
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        }
-        Ok(())
-    })
-}
-
-/// Checks that `expire` is rejected while a replica below member format 7 is in the cluster, and
-/// afterwards applies to the data that this replica wrote.
+/// Checks that `expire` at the current version applies to data that the earlier one wrote, and that
+/// the earlier replica receives the deadline.
 pub fn expire(earlier: &EarlierComponent) -> Result<()> {
+    const PATH: &str = "/v1/data/orset/online";
     block_on(async {
         let mut cluster = MixedCluster::new(earlier, config());
         let now = cluster.start(Side::Current).await?;
         let before = cluster.start(Side::Earlier).await?;
+        ensure!(before.invoke(post(PATH, r#"{"add":["anna"]}"#)).await?.status == 200);
         cluster.settle().await?;
-        let expire = post("/v1/data/orset/online", r#"{"expire":true,"expires_in":600}"#);
-        ensure!(before.invoke(post("/v1/data/orset/online", r#"{"add":["anna"]}"#)).await?.status == 200);
-        let is_supported = before.invoke(expire.clone()).await?.status != 400;
+        let response = now.invoke(post(PATH, r#"{"expire":true,"expires_in":600}"#)).await?;
+        ensure!(response.status == 200, "{}", String::from_utf8_lossy(&response.body));
         cluster.settle().await?;
-        let text = String::from_utf8(now.invoke(expire.clone()).await?.body)?;
-        ensure!(text.contains("needs_upgrade") != is_supported, "{text}");
-        cluster.settle().await?;
-        before.leave().await;
-        let until = Instant::now() + TIMEOUT;
-        while !String::from_utf8(now.invoke(expire.clone()).await?.body)?.contains(r#"["anna"],"expires_at""#) {
-            ensure!(Instant::now() < until, "expire is still rejected");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let (old, new) = (get(&before, PATH).await?, get(&now, PATH).await?);
+        ensure!(old == new && old["value"] == json!(["anna"]) && old["expires_at"].is_u64(), "{old} and {new}");
         Ok(())
-    })
-}
-
-/// Checks that no dead writer is folded while a replica of an earlier version is a member, whether
-/// awake or frozen.
-pub fn folding(earlier: &EarlierComponent) -> Result<()> {
-    const RETENTION: Duration = Duration::from_secs(6);
-    block_on(async {
-        let mut cluster = MixedCluster::new(earlier, Config { retention_ms: RETENTION.as_millis() as u64, ..config() });
-        let mut written = WorkloadProgress::new();
-        let before = cluster.start(Side::Earlier).await?;
-        let (one, other) = (cluster.start(Side::Current).await?, cluster.start(Side::Current).await?);
-        let folding = async || -> Result<Value> {
-            let response = one.invoke(Request { method: "GET".into(), ..post("/v1/status", "") }).await?;
-            Ok(serde_json::from_slice::<Value>(&response.body)?["folding"].take())
-        };
-        write(&cluster, &mut written, &[&one, &other], FEW).await?;
-        tokio::time::sleep(RETENTION * 3 / 2).await;
-        compare(&cluster, &written).await?;
-        cluster.freeze(&before).await?;
-        let held = folding().await?;
-        ensure!(held["waits_for"] == "member" && held["member"] == before.name(), "{held}");
-        cluster.thaw(&before).await?;
-        cluster.leave(&before).await?;
-        let until = Instant::now() + TIMEOUT;
-        while folding().await?["until"] == 0 {
-            ensure!(Instant::now() < until, "nothing is folded: {}", folding().await?);
-            tokio::time::sleep(STEP).await;
-        }
-        compare(&cluster, &written).await
     })
 }
 
@@ -209,7 +122,7 @@ pub fn bootstrap(earlier: &EarlierComponent, founder: Side) -> Result<()> {
 pub fn losses(earlier: &EarlierComponent) -> Result<()> {
     block_on(async {
         let mut cluster = MixedCluster::new(earlier, config());
-        let mut written = WorkloadProgress::new().with_ttls_and_retries(earlier.has_all_features()?);
+        let mut written = WorkloadProgress::new().with_ttls_and_retries(true);
         let (before, now) = (cluster.start(Side::Earlier).await?, cluster.start(Side::Current).await?);
         write(&cluster, &mut written, &[&before, &now], FEW).await?;
         for rounds in [1, MANY] {
@@ -262,7 +175,7 @@ fn repair_requests(cluster: &MixedCluster<'_>, replica: &Replica) -> usize {
 pub fn freezes(earlier: &EarlierComponent) -> Result<()> {
     block_on(async {
         let mut cluster = MixedCluster::new(earlier, config());
-        let mut written = WorkloadProgress::new().with_ttls_and_retries(earlier.has_all_features()?);
+        let mut written = WorkloadProgress::new().with_ttls_and_retries(true);
         let (before, now) = (cluster.start(Side::Earlier).await?, cluster.start(Side::Current).await?);
         write(&cluster, &mut written, &[&before, &now], FEW).await?;
         for (frozen, awake) in [(&before, &now), (&now, &before)] {
@@ -296,7 +209,7 @@ pub fn combiners(earlier: &EarlierComponent) -> Result<()> {
             targets.add(&replica).await;
             waiting.push_back((side, replica));
         }
-        let mut written = WorkloadProgress::new().with_ttls_and_retries(earlier.has_all_features()?);
+        let mut written = WorkloadProgress::new().with_ttls_and_retries(true);
         for turn in 0..4 {
             let (side, combiner) = waiting.pop_front().context("no replica is left")?;
             written.write(&targets, FEW).await?;
@@ -383,7 +296,7 @@ pub fn rolling(earlier: &EarlierComponent, from: Side, combine_above: u32) -> Re
         }
         // Use TTLs and retries only when upgrading. A rollback starts with only new replicas, which
         // may store them in formats that the earlier version cannot read.
-        let has_features = from == Side::Earlier && earlier.has_all_features()?;
+        let has_features = from == Side::Earlier;
         let load = WorkloadProgress::new().with_ttls_and_retries(has_features).begin(&targets);
         tokio::time::sleep(STEP).await;
         for (number, leaving) in old.iter().enumerate() {

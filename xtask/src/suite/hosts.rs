@@ -42,7 +42,7 @@ impl<'a> OtherHosts<'a> {
         let mut environment = Command::new("none");
         lambda::python(workspace)?;
         pyjwt::export_to(workspace, &mut environment)?;
-        upgrade::export_to(&EarlierBuild::pinned(workspace)?, &mut environment)?;
+        upgrade::export_to(&[EarlierBuild::pinned(workspace)?], &mut environment)?;
         let mut hosts = Self {
             workspace,
             args,
