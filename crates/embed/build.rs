@@ -1,5 +1,5 @@
-//! Builds the replica component whenever its sources change. `DAYFLY_COMPONENT` names a file to
-//! embed instead.
+//! Builds the replica component whenever its sources change: the quick one in the dev profile, and
+//! otherwise the one that is shipped. `DAYFLY_COMPONENT` names a file to embed instead.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -55,9 +55,11 @@ fn build(root: &Path, out: &Path) -> PathBuf {
     }
     let target = target_directory(out);
     cargo.current_dir(root).env("CARGO_TARGET_DIR", &target);
-    let built = cargo.args(["run", "--profile", "xtask", "--package", "xtask", "--", "component"]).status();
+    cargo.args(["run", "--profile", "xtask", "--package", "xtask", "--", "component"]);
+    let is_quick = env::var("PROFILE").is_ok_and(|profile| profile == "debug");
+    let built = cargo.args(is_quick.then_some("--quick")).status();
     assert!(built.is_ok_and(|status| status.success()), "the replica component could not be built: see above");
-    target.join("component").join(FILE)
+    target.join(if is_quick { "quick-component" } else { "component" }).join(FILE)
 }
 
 /// Returns the target directory for the nested build.

@@ -20,7 +20,7 @@ import pytest
 from installed import PACKAGES, Command, run
 
 EXAMPLE = Path(__file__).parents[2] / "examples/feature-flags"
-# The test build, which has the emulators.
+# The quick build, which has the emulators.
 BUILD = PACKAGES.parent
 TIMEOUT = 120
 

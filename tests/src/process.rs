@@ -25,9 +25,7 @@ pub fn program_file() -> Result<PathBuf> {
     let test_binary = env::current_exe()?;
     let directories = test_binary.ancestors().skip(1).take(2);
     let file = directories.map(|directory| directory.join("dayfly")).find(|file| file.is_file());
-    file.context(
-        "no program `dayfly` beside this test: build it with `cargo xtask build`, or name it in DAYFLY_PROGRAM",
-    )
+    file.context("no program `dayfly` beside this test: build it with `cargo build`, or name it in DAYFLY_PROGRAM")
 }
 
 /// A running `dayfly` process. Dropping it kills the process.

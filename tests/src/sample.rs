@@ -6,8 +6,9 @@ use dayfly_conformance::scenario::ConformanceScenario;
 /// The environment variable that restricts such runners to their sample.
 pub const VARIABLE: &str = "DAYFLY_TEST_SAMPLE";
 
-/// Each sampled runner, and the runner of the same host that runs every scenario.
-pub const SAMPLED: [(&str, &str); 3] = [("program", "native"), ("node", "native"), ("layer", "lambda")];
+/// Each sampled runner, and the runner with the same host logic that runs every scenario.
+pub const SAMPLED: [(&str, &str); 4] =
+    [("program", "native"), ("node", "native"), ("layer", "lambda"), ("embedded", "spin")];
 
 /// A sample has one in this many of the remaining scenarios.
 const STRIDE: usize = 8;

@@ -90,7 +90,7 @@ pub fn run(workspace: &Workspace, forced: Option<ToolchainKind>, args: &BenchArg
     // Both commands select the same packages, so that they share their dependencies.
     let cargo_on_tests = |subcommand| {
         let mut cargo = workspace.cargo();
-        cargo.args([subcommand, "--package", "dayfly-tests", "--package", "dayfly-spin-emulator"]);
+        cargo.args([subcommand, "--package", "dayfly-benches", "--package", "dayfly-spin-emulator"]);
         cargo.env(toolchain::VARIABLE, toolchain.name());
         cargo
     };

@@ -5,12 +5,11 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use crate::command;
 use crate::component::BuiltComponent;
 use crate::harness::{self, Job};
+use crate::quick_build;
 use crate::rabbitmq::{Installation, RabbitMq, RabbitMqNodes};
-use crate::test_binary::TestBinary;
-use crate::test_build;
+use crate::test_binary::{INTEGRATION, TestBinary};
 use crate::test_counts::TestCounts;
 use crate::workspace::Workspace;
 
@@ -18,7 +17,8 @@ use crate::workspace::Workspace;
 /// release. They cover queue declarations and `dayfly doctor`, where RabbitMQ 3 and 4 differ.
 pub const VERSION_DEPENDENT: [&str; 3] = ["quorum", "doctor", "keep_their_type"];
 
-const BINARIES: [&str; 3] = ["amqp", "rabbitmq", "session"];
+/// The test modules of the AMQP clients, each with the directory of its package.
+const MODULES: [(&str, &str); 3] = [("engine", "amqp::"), ("tests", "rabbitmq::"), ("spin", "session::")];
 
 /// The arguments of `cargo xtask test-broker`.
 #[derive(Args)]
@@ -37,8 +37,8 @@ impl BrokerTestArgs {
             true => Installation::current(workspace)?.context("--current needs micromamba on the PATH")?,
             false => Installation::system()?,
         };
-        let mut build = test_build::cargo(workspace, component, "build");
-        build.arg("--bins").args(BINARIES.iter().flat_map(|name| ["--test", name]));
+        let mut build = quick_build::cargo(workspace, component, "build");
+        build.args(["--bins", "--test", INTEGRATION]);
         let filters: Vec<&str> = self.filters.iter().map(String::as_str).collect();
         let job = job(installation, workspace, &TestBinary::build(&mut build)?, &filters)?;
         let none = || Command::new("none");
@@ -53,14 +53,24 @@ pub fn job<'a>(
     built: &[TestBinary],
     filters: &[&str],
 ) -> Result<Job<'a>> {
-    let binaries = || built.iter().filter(|binary| BINARIES.contains(&binary.name.as_str()));
-    ensure!(binaries().count() == BINARIES.len(), "expected one test binary for each of {BINARIES:?}");
-    let lists = binaries().map(|binary| command::capture(binary.filtered(&[]).args(["--list", "--format", "terse"])));
-    let names = lists.collect::<Result<String>>()?;
-    for filter in filters {
-        ensure!(names.contains(filter), "no RabbitMQ test has {filter:?} in its name");
+    let (mut tests, mut selected) = (Vec::new(), Vec::new());
+    for (package, module) in MODULES {
+        let binary = built.iter().find(|binary| binary.has_job_per_module() && binary.package() == package);
+        let binary = binary.with_context(|| format!("the integration tests of {package} were not built"))?;
+        let mut names = binary.list()?;
+        names.retain(|name| name.starts_with(module));
+        ensure!(!names.is_empty(), "{package} has no tests in {module}");
+        names.retain(|name| filters.is_empty() || filters.iter().any(|filter| name.contains(filter)));
+        if !names.is_empty() {
+            let mut test = binary.command();
+            test.arg("--exact").args(&names);
+            tests.push(test);
+        }
+        selected.extend(names);
     }
-    let tests: Vec<Command> = binaries().map(|binary| binary.filtered(filters)).collect();
+    for filter in filters {
+        ensure!(selected.iter().any(|name| name.contains(filter)), "no RabbitMQ test has {filter:?} in its name");
+    }
     let broker = RabbitMq::start_from(installation.clone(), &workspace.cleared("rabbitmq-broker-tests")?)?;
     let nodes = RabbitMqNodes::start_from(installation, &workspace.cleared("rabbitmq-broker-tests-nodes")?)?;
     Ok(Job::new("broker-tests", move |runner| {

@@ -61,25 +61,32 @@ pub enum ClientSuite {
     Js,
     /// hosts/node: the npm package with an embedded replica
     Embedded,
+    /// The Lambda tests of hosts/node, on each version of Node.js that Lambda offers
+    LambdaNodes,
     /// clients/python, the client commands behind a gateway (tests/api), and the lints of
     /// packaging/tests
     Python,
     /// tests/web: the web console and the examples, in Chromium
     Web,
+    /// tests/web/lobby-outage.js: an example under load, through an outage of a three-node broker
+    Outage,
     /// Requests that are generated from /v1/openapi.json
     Schemathesis,
 }
 
 impl ClientSuite {
     /// Installs the suite's tools, and returns the job that runs it against `program`. The caller
-    /// builds the packages: the Node.js host for `Embedded`, and Lambda and Spin for `Web`.
+    /// builds the packages: the Node.js host for `Embedded` and `LambdaNodes`, and Lambda and Spin
+    /// for `Web`.
     pub fn job(self, workspace: &Workspace, program: &Path) -> Result<Job<'static>> {
         let label = format!("clients-{self:?}").to_lowercase();
         let mut commands = match self {
-            Self::Js => vec![npm_test(workspace, "clients/js")?],
-            Self::Embedded => embedded_tests(workspace)?,
+            Self::Js => vec![npm_script(workspace, "clients/js", "test")?],
+            Self::Embedded => vec![embedded_tests(workspace)?],
+            Self::LambdaNodes => lambda_node_tests(workspace)?,
             Self::Python => python(workspace)?,
-            Self::Web => vec![require_nginx().and_then(|()| npm_test(workspace, "tests/web"))?],
+            Self::Web => vec![require_nginx().and_then(|()| npm_script(workspace, "tests/web", "test"))?],
+            Self::Outage => vec![npm_script(workspace, "tests/web", "test:outage")?],
             Self::Schemathesis => return schemathesis(workspace, label, program.to_owned()),
         };
         for command in &mut commands {
@@ -103,7 +110,7 @@ pub fn test(
         .or_else(|| DayflyBinary::build_for_tests(workspace, &BuiltComponent::build(workspace, &toolchain()?)?))?;
     // This command is never run. It only collects environment variables for the suites.
     let mut common = Command::new("none");
-    if suites.contains(&ClientSuite::Embedded) {
+    if suites.contains(&ClientSuite::Embedded) || suites.contains(&ClientSuite::LambdaNodes) {
         embedded::build(workspace, &toolchain()?)?;
     }
     if suites.contains(&ClientSuite::Web) && choice.program.is_none() {
@@ -112,7 +119,7 @@ pub fn test(
     let jobs = suites.iter().map(|suite| suite.job(workspace, program.path())).collect::<Result<_>>()?;
     let needs_broker = suites != [ClientSuite::Schemathesis];
     let rabbitmq = needs_broker.then(|| RabbitMq::start_fresh(workspace, "rabbitmq-clients")).transpose()?;
-    let nodes = suites.contains(&ClientSuite::Web).then(|| RabbitMqNodes::start_for_tests(workspace)).transpose()?;
+    let nodes = suites.contains(&ClientSuite::Outage).then(|| RabbitMqNodes::start_for_tests(workspace)).transpose()?;
     nodes.iter().try_for_each(|nodes| nodes.export_to(&mut common))?;
     let mut lane = Command::new("none");
     rabbitmq.iter().for_each(|rabbitmq| rabbitmq.export_to(&mut lane));
@@ -134,7 +141,7 @@ pub fn python_tools(workspace: &Workspace) -> Result<Virtualenv> {
 pub fn export_platforms(workspace: &Workspace, toolchain: &Toolchain, command: &mut Command) -> Result<()> {
     let component = BuiltComponent::build(workspace, toolchain)?;
     let program = DayflyBinary::build_for_tests(workspace, &component)?;
-    let packager = Packager::new(workspace, Bootstrap::OfTestBuild);
+    let packager = Packager::new(workspace, Bootstrap::OfQuickBuild);
     packager.export_to(&packager.package_x86_64(&program)?, command)?;
     SpinPackage::package_newest(workspace, toolchain, &component)?.export_to(command);
     Ok(())
@@ -153,19 +160,27 @@ fn npm(workspace: &Workspace, directory: &str, line: &str) -> Command {
     npm
 }
 
-fn npm_test(workspace: &Workspace, directory: &str) -> Result<Command> {
-    debian::require(&[("npm", "npm"), ("chromium", "chromium")])?;
-    command::run_within(&mut npm(workspace, directory, "ci --no-audit --no-fund"), INSTALL_LIMIT)?;
-    let mut test = npm(workspace, directory, "test");
+pub fn npm_install(workspace: &Workspace, directory: &str) -> Result<()> {
+    debian::require(&[("npm", "npm")])?;
+    command::run_within(&mut npm(workspace, directory, "ci --no-audit --no-fund"), INSTALL_LIMIT)
+}
+
+fn npm_script(workspace: &Workspace, directory: &str, script: &str) -> Result<Command> {
+    debian::require(&[("chromium", "chromium")])?;
+    npm_install(workspace, directory)?;
+    let mut test = npm(workspace, directory, &format!("run {script}"));
     test.env("DAYFLY_TEST_CHROMIUM", command::find("chromium").context("chromium is not on the PATH")?);
     test.env("DAYFLY_TEST_PYTHON", python_tools(workspace)?.path("python"));
     Ok(test)
 }
 
-/// Runs all tests with the Node.js on the PATH, and the Lambda tests with each of [`LAMBDA_NODES`].
-fn embedded_tests(workspace: &Workspace) -> Result<Vec<Command>> {
+fn embedded_tests(workspace: &Workspace) -> Result<Command> {
     debian::require(&[("openssl", "openssl")])?;
-    let mut commands = vec![npm(workspace, embedded::DIRECTORY, "test")];
+    Ok(npm(workspace, embedded::DIRECTORY, "test"))
+}
+
+fn lambda_node_tests(workspace: &Workspace) -> Result<Vec<Command>> {
+    let mut commands = Vec::new();
     for package in LAMBDA_NODES {
         let missing = || format!("installing {package} needs micromamba on the PATH");
         let mut node =

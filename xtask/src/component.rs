@@ -11,8 +11,24 @@ use crate::command;
 use crate::toolchain::Toolchain;
 use crate::workspace::{Workspace, cargo_home};
 
-/// The cargo profile for WebAssembly components.
-pub const PROFILE: &str = "component";
+/// How much a component is optimised.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ComponentProfile {
+    /// As in release builds and packages.
+    Shipped,
+    /// Without LTO, for the dev profile.
+    Quick,
+}
+
+impl ComponentProfile {
+    /// Returns the name of the cargo profile, and of its directory in `target`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Shipped => "component",
+            Self::Quick => "quick-component",
+        }
+    }
+}
 
 /// Environment variable that passes the component's path to the builds of the binary, tests and
 /// benchmarks.
@@ -24,11 +40,16 @@ pub struct BuiltComponent {
 }
 
 impl BuiltComponent {
+    /// Builds the replica component that is shipped.
+    pub fn build(workspace: &Workspace, toolchain: &Toolchain) -> Result<Self> {
+        Self::build_as(workspace, toolchain, ComponentProfile::Shipped)
+    }
+
     /// Builds the replica component. The file is only rewritten if it changed, to avoid rebuilding
     /// the crates that embed it.
-    pub fn build(workspace: &Workspace, toolchain: &Toolchain) -> Result<Self> {
-        let bytes = build(workspace, toolchain, "dayfly-replica", &[])?;
-        let path = workspace.target.join("component").join("dayfly-replica.wasm");
+    pub fn build_as(workspace: &Workspace, toolchain: &Toolchain, profile: ComponentProfile) -> Result<Self> {
+        let bytes = compile(workspace, toolchain, profile, "dayfly-replica", &[])?;
+        let path = workspace.target.join(profile.name()).join("dayfly-replica.wasm");
         let is_new = write_if_changed(&path, &bytes)?;
         eprintln!(
             "xtask: {} {}, {} kB, built with {}",
@@ -41,11 +62,24 @@ impl BuiltComponent {
     }
 }
 
-/// Compiles a package to a core module and returns it encoded as a component.
+/// Returns a package as the component that is shipped.
 pub fn build(workspace: &Workspace, toolchain: &Toolchain, package: &str, features: &[&str]) -> Result<Vec<u8>> {
+    compile(workspace, toolchain, ComponentProfile::Shipped, package, features)
+}
+
+/// Compiles a package to a core module and returns it encoded as a component.
+fn compile(
+    workspace: &Workspace,
+    toolchain: &Toolchain,
+    profile: ComponentProfile,
+    package: &str,
+    features: &[&str],
+) -> Result<Vec<u8>> {
     let mut build = toolchain.cargo(workspace, "build")?;
-    command::run(build.args(["--package", package, "--profile", PROFILE]).args(features))?;
-    let module = toolchain.output(workspace, PROFILE).join(package.replace('-', "_")).with_extension("wasm");
+    // The build script of `dayfly-embed` does not see this variable, and must get the same build.
+    build.env_remove("CARGO_INCREMENTAL");
+    command::run(build.args(["--package", package, "--profile", profile.name()]).args(features))?;
+    let module = toolchain.output(workspace, profile.name()).join(package.replace('-', "_")).with_extension("wasm");
     let module = fs::read(&module).with_context(|| format!("cannot read {}", module.display()))?;
     // Validate, so that an invalid component fails the build instead of failing later in a host.
     ComponentEncoder::default().validate(true).module(&module)?.encode()

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -19,29 +19,32 @@ use crate::workspace::Workspace;
 /// Time limit for one command, after which it is assumed to hang.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1_500);
 
+/// The subdirectory of `target` that keeps the output of each job.
+const OUTPUT_DIRECTORY: &str = "test-output";
+
 /// How much of a failed job's output the final error repeats.
 const DETAIL_LINES: usize = 40;
 
-/// The slowest jobs, in the order in which they start. They come first, so that none is left
-/// running alone at the end. `tests-mixed` runs beside jobs that mostly wait, because its replicas
-/// give up on a silent peer sooner than a busy machine can restart a broker. `tests-rabbitmq` and
-/// `tests-hosted` are far apart, because one would wait for the other's three-node broker.
-const LONGEST: [&str; 15] = [
-    "simulation-simulation",
+/// The number of background jobs that run at a time.
+const BACKGROUND_LANES: usize = 2;
+
+/// The slowest jobs, in the order in which they start, so that none is left running alone at the
+/// end.
+const LONGEST: [&str; 14] = [
+    "simulation-integration",
+    "core-integration",
     "tests-mixed",
     "tests-keeper",
-    "native-keep",
-    "tests-hosted",
-    "tests-restart",
     "tests-conformance",
-    "engine-amqp",
-    "clients-schemathesis",
-    "tests-upgrade",
-    "tests-lambda",
+    "clients-python",
     "tests-stored",
-    "tests-deployments",
+    "tests-bucket",
+    "clients-js",
+    "tests-hosted",
+    "clients-web",
+    "clients-embedded",
     "tests-spin",
-    "tests-rabbitmq",
+    "native-keep",
 ];
 
 type Work<'a> = Box<dyn FnOnce(&JobRunner<'_>) -> Result<()> + Send + 'a>;
@@ -50,16 +53,27 @@ type Work<'a> = Box<dyn FnOnce(&JobRunner<'_>) -> Result<()> + Send + 'a>;
 pub struct Job<'a> {
     label: String,
     work: Work<'a>,
+    is_background: bool,
 }
 
 impl<'a> Job<'a> {
     pub fn new(label: impl Into<String>, work: impl FnOnce(&JobRunner<'_>) -> Result<()> + Send + 'a) -> Self {
-        Self { label: label.into(), work: Box::new(work) }
+        Self { label: label.into(), work: Box::new(work), is_background: false }
     }
 
     /// Returns a job that runs the commands in order, until one fails.
     pub fn of_commands(label: impl Into<String>, mut commands: Vec<Command>) -> Self {
         Self::new(label, move |runner| commands.iter_mut().try_for_each(|command| runner.run(command)))
+    }
+
+    /// Marks a CPU-bound job that needs no broker. Its commands must have a low priority, so that
+    /// they use only the CPU time that the waiting jobs leave.
+    pub fn in_background(self) -> Self {
+        Self { is_background: true, ..self }
+    }
+
+    pub fn label(&self) -> &str {
+        &self.label
     }
 
     fn rank(&self) -> usize {
@@ -69,7 +83,7 @@ impl<'a> Job<'a> {
 
 /// Runs the commands of one job.
 pub struct JobRunner<'a> {
-    environment: [&'a Command; 2],
+    environment: &'a [&'a Command],
     output: File,
 }
 
@@ -79,7 +93,7 @@ impl JobRunner<'_> {
     pub fn run(&self, command: &mut Command) -> Result<()> {
         let mut own = Command::new(OsString::new());
         command::copy_environment(&mut own, command);
-        for source in self.environment.into_iter().chain([&own]) {
+        for source in self.environment.iter().copied().chain([&own]) {
             command::copy_environment(command, source);
         }
         command.stdout(self.output.try_clone()?).stderr(self.output.try_clone()?);
@@ -88,8 +102,8 @@ impl JobRunner<'_> {
 }
 
 /// Runs jobs concurrently, and prints each job's output when it ends. Each element of `lanes` is a
-/// worker that runs one job at a time. The commands in `common` and `lanes` only supply environment
-/// variables. The error lists the jobs that failed.
+/// worker that runs one job at a time. Background jobs have separate workers. The commands in
+/// `common` and `lanes` only supply environment variables. The error lists the jobs that failed.
 pub fn run_all(
     workspace: &Workspace,
     mut jobs: Vec<Job<'_>>,
@@ -97,39 +111,63 @@ pub fn run_all(
     lanes: &[Command],
     counts: &mut TestCounts,
 ) -> Result<()> {
-    let directory = workspace.target.join("test-output");
-    fs::create_dir_all(&directory)?;
+    fs::create_dir_all(workspace.target.join(OUTPUT_DIRECTORY))?;
     jobs.sort_by_cached_key(|job| (job.rank(), job.label.clone()));
     let total = jobs.len();
-    let waiting = Mutex::new(VecDeque::from(jobs));
-    let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
-    let totals = Mutex::new((counts, Vec::new()));
+    let (background, waiting): (VecDeque<_>, VecDeque<_>) = jobs.into_iter().partition(|job| job.is_background);
+    let (background, waiting) = (Mutex::new(background), Mutex::new(waiting));
+    let pool = JobPool { workspace, counts: Mutex::new(counts), failures: Mutex::default() };
     thread::scope(|scope| {
         for lane in lanes {
-            scope.spawn(|| {
-                while let Some(Job { label, work }) = next() {
-                    let path = directory.join(format!("{label}.txt"));
-                    println!("-- {label} started, writing its output to {}", workspace.display_path(&path));
-                    let started = Instant::now();
-                    let outcome = File::create(&path)
-                        .with_context(|| format!("cannot write {}", path.display()))
-                        .and_then(|output| work(&JobRunner { environment: [common, lane], output }));
-                    let printed = String::from_utf8_lossy(&fs::read(&path).unwrap_or_default()).into_owned();
-                    let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
-                    totals.0.add_output(&printed);
-                    print!("{printed}");
-                    let status = if outcome.is_ok() { "finished" } else { "FAILED" };
-                    println!("-- {label} {status} in {:.1} s", started.elapsed().as_secs_f64());
-                    if let Err(error) = outcome {
-                        totals.1.push(format!("{label}: {error:#}{}", failure_details(&printed)));
-                    }
-                }
-            });
+            scope.spawn(|| pool.drain(&waiting, &[common, lane]));
+        }
+        for _ in 0..BACKGROUND_LANES {
+            scope.spawn(|| pool.drain(&background, &[common]));
         }
     });
-    let (_, failed) = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
-    ensure!(failed.is_empty(), "{} of {total} jobs failed:\n  {}", failed.len(), failed.join("\n  "));
+    let failures = lock(&pool.failures);
+    ensure!(failures.is_empty(), "{} of {total} jobs failed:\n  {}", failures.len(), failures.join("\n  "));
     Ok(())
+}
+
+/// The state that all workers share.
+struct JobPool<'a> {
+    workspace: &'a Workspace,
+    counts: Mutex<&'a mut TestCounts>,
+    failures: Mutex<Vec<String>>,
+}
+
+impl JobPool<'_> {
+    fn drain(&self, queue: &Mutex<VecDeque<Job<'_>>>, environment: &[&Command]) {
+        loop {
+            let Some(job) = lock(queue).pop_front() else { return };
+            self.run(job, environment);
+        }
+    }
+
+    fn run(&self, Job { label, work, .. }: Job<'_>, environment: &[&Command]) {
+        let path = self.workspace.target.join(OUTPUT_DIRECTORY).join(format!("{label}.txt"));
+        println!("-- {label} started, writing its output to {}", self.workspace.display_path(&path));
+        let started = Instant::now();
+        let outcome = File::create(&path)
+            .with_context(|| format!("cannot write {}", path.display()))
+            .and_then(|output| work(&JobRunner { environment, output }));
+        let time = started.elapsed();
+        let printed = String::from_utf8_lossy(&fs::read(&path).unwrap_or_default()).into_owned();
+        // The lock also keeps the outputs of two jobs apart.
+        let mut counts = lock(&self.counts);
+        counts.add_output(&printed);
+        counts.add_job(&label, time);
+        print!("{printed}");
+        println!("-- {label} {} in {:.1} s", if outcome.is_ok() { "finished" } else { "FAILED" }, time.as_secs_f64());
+        if let Err(error) = outcome {
+            lock(&self.failures).push(format!("{label}: {error:#}{}", failure_details(&printed)));
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns libtest's report of the failed tests, or else the end of the output. It is repeated at
@@ -169,13 +207,13 @@ mod tests {
             "echo failures:; echo the cause; echo 'test result: FAILED. 1 passed; 2 failed; 0 ignored'; exit 101",
         );
         let (outcome, counts) = run(vec![
-            Job::of_commands("well", vec![shell(PASSES)]),
+            Job::of_commands("well", vec![shell(PASSES)]).in_background(),
             Job::of_commands("ill", vec![fails, shell(PASSES)]),
         ]);
         let error = outcome.expect_err("one fails").to_string();
         assert!(error.contains("1 of 2 jobs failed") && error.contains("ill: "), "{error}");
         assert!(error.contains("| the cause"), "{error}");
-        assert_eq!(counts, TestCounts { passed: 4, failed: 2, skipped: Vec::new() });
+        assert_eq!(counts, TestCounts { passed: 4, failed: 2, ..TestCounts::default() });
     }
 
     #[test]

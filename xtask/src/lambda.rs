@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::command;
 use crate::program::DayflyBinary;
 use crate::pypi::Virtualenv;
-use crate::test_build;
+use crate::quick_build;
 use crate::toolchain::{TARGET_ADD_LIMIT, ToolchainKind, add_target, has_target, set_rustflags};
 use crate::workspace::Workspace;
 use crate::zip::{self, ZipEntry};
@@ -82,8 +82,8 @@ impl PackageArchitecture {
 pub enum Bootstrap {
     /// Optimised for size, and linked for Lambda's glibc.
     Deployed,
-    /// That of the test build, which only has to run on this machine.
-    OfTestBuild,
+    /// That of the quick build, which only has to run on this machine.
+    OfQuickBuild,
 }
 
 pub struct Packager<'a> {
@@ -117,8 +117,8 @@ impl<'a> Packager<'a> {
         fs::create_dir_all(&directory)?;
         match self.bootstrap {
             Bootstrap::Deployed => command::run(&mut self.bootstrap_build(architecture)?)?,
-            Bootstrap::OfTestBuild => {
-                fs::copy(test_build::directory(self.workspace).join(FILES[0]), directory.join(FILES[0]))?;
+            Bootstrap::OfQuickBuild => {
+                fs::copy(quick_build::directory(self.workspace).join(FILES[0]), directory.join(FILES[0]))?;
             }
         }
         let mut precompile = program.command();
@@ -188,11 +188,11 @@ impl<'a> Packager<'a> {
         self.root().join(architecture.name())
     }
 
-    /// Returns the directory of the zips. The test build must not overwrite those to deploy.
+    /// Returns the directory of the zips. The quick build must not overwrite those to deploy.
     fn root(&self) -> PathBuf {
         match self.bootstrap {
             Bootstrap::Deployed => self.workspace.target.join("lambda"),
-            Bootstrap::OfTestBuild => test_build::directory(self.workspace).join("lambda"),
+            Bootstrap::OfQuickBuild => quick_build::directory(self.workspace).join("lambda"),
         }
     }
 

@@ -6,19 +6,19 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::component::{self, BuiltComponent};
+use crate::component::{self, BuiltComponent, ComponentProfile};
 use crate::toolchain::{self, Toolchain};
 use crate::workspace::Workspace;
-use crate::{command, host_component, members, spin, test_build};
+use crate::{command, host_component, members, quick_build, spin};
 
 /// A host that uses the promised Rust API with default features.
 const OUTSIDE_HOST: &str = "dayfly-outside-host";
 /// The packages of the binaries that users run.
 const BINARIES: [&str; 2] = ["dayfly", "dayfly-lambda"];
 
-/// The WebAssembly-only packages, with crate types that need no linker but give the dependencies
-/// the same LTO settings as the real crate types do.
-const GUESTS: [(&str, &str); 2] = [(spin::GUEST, "rlib,staticlib"), (host_component::PACKAGE, "rlib")];
+/// The packages with code that is only compiled for WebAssembly.
+const GUESTS: [&str; 2] = [spin::GUEST, host_component::PACKAGE];
+const DENY_WARNINGS: [&str; 3] = ["--", "-D", "warnings"];
 
 /// Runs all lints with cargo's own commands, which check every dependency first.
 pub fn run(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
@@ -26,31 +26,26 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
     let cargo = |arguments: &[&str]| -> Command {
         command::low_priority(workspace.cargo().args(arguments).env(toolchain::VARIABLE, toolchain.name()))
     };
-    command::run(&mut cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))?;
+    command::run(cargo(&["clippy", "--workspace", "--all-targets"]).args(DENY_WARNINGS))?;
     let mut doc = cargo(&["doc", "--workspace", "--no-deps", "--lib", "--bins", "--examples"]);
     command::run(doc.env("RUSTDOCFLAGS", "-D warnings"))?;
     let libraries = members::libraries(workspace)?;
     check_alone(libraries.iter().map(String::as_str).chain([OUTSIDE_HOST]).chain(BINARIES), || cargo(&["check"]))?;
-    outside_the_test_build(workspace, toolchain)
+    fuzz_targets(workspace)?;
+    guests(workspace, toolchain)
 }
 
-/// Like [`run`], but reuses the test build, which clippy has compiled. It does not run rustdoc,
-/// and checks only [`OUTSIDE_HOST`] alone.
-pub fn run_on_test_build(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltComponent) -> Result<()> {
+/// Runs only clippy, and reuses the quick build, which clippy has compiled.
+pub fn run_on_quick_build(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltComponent) -> Result<()> {
     // Cargo repeats the warnings of the crates that it need not rebuild.
-    let mut build = test_build::cargo(workspace, component, "build");
+    let mut build = quick_build::cargo(workspace, component, "build");
     build.args(["--bins", "--tests", "--benches", "--examples", "--message-format", "json"]);
     let built = command::low_priority(&build).output().context("cannot run cargo")?;
     let diagnostics = diagnostics(&String::from_utf8_lossy(&built.stdout));
     ensure!(diagnostics.is_empty(), "clippy reports:\n{}", diagnostics.concat());
     ensure!(built.status.success(), "`cargo build` failed:\n{}", String::from_utf8_lossy(&built.stderr));
-
-    check_alone([OUTSIDE_HOST], || {
-        let mut check = workspace.cargo();
-        check.arg("check").envs(test_build::ONE_OFF_SETTINGS).env(component::VARIABLE, &component.path);
-        command::low_priority(&check)
-    })?;
-    outside_the_test_build(workspace, toolchain)
+    fuzz_targets(workspace)?;
+    guests(workspace, toolchain)
 }
 
 /// Runs `check` on each package. Cargo unifies the features of the packages in one command, which
@@ -68,29 +63,26 @@ fn diagnostics(messages: &str) -> Vec<String> {
     diagnostics.map(|message| message["message"]["rendered"].as_str().unwrap_or_default().to_owned()).collect()
 }
 
-/// Lints the fuzz targets, which are a separate workspace, and the code that is only compiled for
-/// WebAssembly.
-fn outside_the_test_build(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
+/// Lints the fuzz targets, which are a separate workspace.
+fn fuzz_targets(workspace: &Workspace) -> Result<()> {
     let mut clippy = workspace.cargo();
-    clippy.args(["clippy", "--manifest-path", "component/core/fuzz/Cargo.toml", "--locked", "--", "-D", "warnings"]);
+    clippy.args(["clippy", "--manifest-path", "component/core/fuzz/Cargo.toml", "--locked"]).args(DENY_WARNINGS);
     // Setting a libFuzzer path skips its build, which needs a C++ compiler. Clippy does not link,
     // so the file need not exist.
     clippy.env("CUSTOM_LIBFUZZER_PATH", workspace.target.join("libfuzzer.a"));
-    command::run(&mut command::low_priority(&clippy))?;
-    guests(workspace, toolchain)
+    command::run(&mut command::low_priority(&clippy))
 }
 
-/// Runs clippy on the Spin guest and the runtime component. It reuses their dependencies, which
-/// `cargo clippy` would check again. Skipped with Debian's toolchain, which lacks clippy.
+/// Lints the Spin guest and the runtime component, in the profile whose macros are already built.
+/// Skipped with Debian's toolchain, which lacks clippy.
 fn guests(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
     if !matches!(toolchain, Toolchain::Rustup { .. }) {
         eprintln!("xtask: skipping the lints of the Spin guest, because {} has no clippy", toolchain.description());
         return Ok(());
     }
-    GUESTS.into_iter().try_for_each(|(package, crate_types)| {
-        let mut clippy = toolchain.cargo(workspace, "rustc")?;
-        clippy.args(["--package", package, "--lib", "--crate-type", crate_types, "--profile", component::PROFILE]);
-        clippy.env("RUSTC_WORKSPACE_WRAPPER", test_build::wrapper(workspace, "lint"));
+    GUESTS.into_iter().try_for_each(|package| {
+        let mut clippy = toolchain.cargo(workspace, "clippy")?;
+        clippy.args(["--package", package, "--profile", ComponentProfile::Shipped.name()]).args(DENY_WARNINGS);
         command::run(&mut command::low_priority(&clippy))
     })
 }

@@ -26,6 +26,7 @@ mod packages;
 mod program;
 mod pyjwt;
 mod pypi;
+mod quick_build;
 mod rabbitmq;
 mod soak;
 mod source;
@@ -34,7 +35,6 @@ mod stored;
 mod suite;
 mod templates;
 mod test_binary;
-mod test_build;
 mod test_counts;
 mod toolchain;
 mod upgrade;
@@ -47,7 +47,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
-use crate::component::BuiltComponent;
+use crate::component::{BuiltComponent, ComponentProfile};
 use crate::lambda::{Bootstrap, PackageArchitecture, Packager};
 use crate::program::DayflyBinary;
 use crate::rabbitmq::RabbitMqNodes;
@@ -77,8 +77,12 @@ struct XtaskArgs {
 enum XtaskCommand {
     /// Build Dayfly and run a local cluster with `dayfly up`. Ctrl-C stops it.
     ///
-    /// The first run compiles everything, which takes a while on two cores.
+    /// The first run compiles everything, which takes a while on two cores. The binary,
+    /// target/debug/dayfly, is mostly unoptimised, and `cargo xtask test` reuses its build.
     Up {
+        /// Build and run target/release/dayfly, which is faster but takes twice as long to build.
+        #[arg(long)]
+        release: bool,
         /// Arguments for `dayfly up`, as in `cargo xtask up --replicas 8 --ephemeral`.
         /// To list them, run `cargo xtask up -- --help`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGS", verbatim_doc_comment)]
@@ -120,8 +124,8 @@ enum XtaskCommand {
     },
     /// Run only the RabbitMQ tests, against the system's RabbitMQ or the current release.
     TestBroker(broker_tests::BrokerTestArgs),
-    /// Build target/release/dayfly, with the replica component embedded, as `cargo build --release`
-    /// does.
+    /// Build target/release/dayfly, with the replica component embedded, as
+    /// `cargo build --release --package dayfly` does.
     Build,
     /// Build target/debug/lambda-platform and target/debug/spin-emulator, which run the packages
     /// for Lambda and Spin on this machine.
@@ -130,7 +134,12 @@ enum XtaskCommand {
     ///
     /// The build is reproducible: the same sources and toolchain produce the same bytes on every
     /// machine. The file is rewritten only if it changes.
-    Component,
+    Component {
+        /// Build target/quick-component/dayfly-replica.wasm instead, which the dev profile embeds.
+        /// It is less optimised, and not reproducible.
+        #[arg(long)]
+        quick: bool,
+    },
     /// Build target/component/dayfly-host.wasm, the host logic for hosts in any language.
     HostComponent,
     /// Build a Debian package, wheels, npm tarballs and a container image in target/package, or the
@@ -167,7 +176,7 @@ enum XtaskCommand {
         /// The name of the fixture: the version, or its commit.
         name: String,
         /// The fixture whose requests and expected contents are copied.
-        #[arg(long, value_name = "NAME", default_value = "e00bde29")]
+        #[arg(long, value_name = "NAME", default_value = "a27edd1b")]
         like: String,
     },
     /// Run a local RabbitMQ for trying Dayfly. Ctrl-C stops it; its data stays in the `target`
@@ -269,17 +278,27 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
         embedded::pack(&workspace, &package_directory)
     };
     match task {
-        XtaskCommand::Component => drop(build_component()?),
+        XtaskCommand::Component { quick } => {
+            let profile = if quick { ComponentProfile::Quick } else { ComponentProfile::Shipped };
+            BuiltComponent::build_as(&workspace, &find_toolchain()?, profile)?;
+        }
         XtaskCommand::HostComponent => drop(host_component::build(&workspace, &find_toolchain()?)?),
         XtaskCommand::Build => drop(build_program()?),
         XtaskCommand::Emulators => {
-            test_build::build_binaries(&workspace, &build_component()?)?;
-            let directory = test_build::directory(&workspace);
+            quick_build::build_binaries(&workspace, &build_component()?)?;
+            let directory = quick_build::directory(&workspace);
             eprintln!("xtask: lambda-platform and spin-emulator are ready in {}", workspace.display_path(&directory));
         }
-        XtaskCommand::Up { arguments } => {
+        XtaskCommand::Up { release, mut arguments } => {
+            // clap does not parse a flag that follows an argument for `dayfly up`.
+            let release = arguments.extract_if(.., |argument| argument == "--release").count() > 0 || release;
             let arguments: Vec<OsString> = std::iter::once("up".into()).chain(arguments).collect();
-            return Err(build_program()?.exec(&arguments));
+            if release {
+                return Err(build_program()?.exec(&arguments));
+            }
+            let program = DayflyBinary::build_quickly(&workspace, toolchain)?;
+            eprintln!("xtask: this build is unoptimised; `cargo xtask up --release` runs faster");
+            return Err(program.exec(&arguments));
         }
         XtaskCommand::Test(args) => return Ok(Suite::new(&workspace, toolchain, args).run()),
         XtaskCommand::Lint => lint::run(&workspace, &find_toolchain()?)?,
@@ -329,7 +348,7 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
         XtaskCommand::Soak(args) => {
             let toolchain = find_toolchain()?;
             let component = BuiltComponent::build(&workspace, &toolchain)?;
-            return Err(soak::exec_soak(&workspace, &toolchain, &component, &args));
+            return Err(soak::exec_soak(&workspace, &toolchain, &component, &build_program()?, &args));
         }
         XtaskCommand::Experiments(args) => {
             let program = build_program()?;

@@ -4,10 +4,11 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::command;
+use crate::test_binary::INTEGRATION;
 use crate::workspace::Workspace;
+use crate::{command, quick_build};
 
 /// Fails if a manifest has a target whose tests `cargo test` would skip.
 pub fn check_targets(workspace: &Workspace) -> Result<()> {
@@ -43,10 +44,29 @@ fn check_packages(metadata: &Value) -> Result<()> {
 /// Rejects a target that `cargo test` skips although it may contain tests.
 fn check_target(target: &Value) -> Result<()> {
     let name = &target["name"];
-    ensure!(target["required-features"].is_null(), "the target {name} has `required-features`");
+    let features = &target["required-features"];
+    let is_built = features.is_null() || *features == json!([quick_build::ALL_HOSTS]);
+    ensure!(is_built, "the target {name} requires the features {features}, which xtask does not enable");
     if target["test"] == false && target["kind"][0] != "custom-build" {
         let root = target["src_path"].as_str().context("a target has no source file")?;
         ensure!(target["kind"][0] != "test" && !has_tests(Path::new(root))?, "the target {name} has `test = false`");
+    }
+    if name == INTEGRATION {
+        check_modules(Path::new(target["src_path"].as_str().context("a target has no source file")?))?;
+    }
+    Ok(())
+}
+
+/// Rejects a Rust file or module directory beside `main` that it does not declare. Cargo would not
+/// compile it.
+fn check_modules(main: &Path) -> Result<()> {
+    let source = fs::read_to_string(main).with_context(|| format!("cannot read {}", main.display()))?;
+    for entry in main.with_file_name("").read_dir()? {
+        let path = entry?.path();
+        let is_module = path.join("mod.rs").is_file() || path.extension().is_some_and(|extension| extension == "rs");
+        let declaration = format!("mod {};", path.file_stem().unwrap_or_default().display());
+        let is_declared = source.lines().any(|line| line == declaration);
+        ensure!(!is_module || is_declared || path == main, "{} lacks `{declaration}`", main.display());
     }
     Ok(())
 }
@@ -74,8 +94,6 @@ fn has_tests(file: &Path) -> Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -88,13 +106,22 @@ mod tests {
     }
 
     #[test]
-    fn every_integration_directory_is_a_test_target() -> Result<()> {
-        let tests = Workspace::find()?.root.join("tests");
-        let manifest = fs::read_to_string(tests.join("Cargo.toml"))?;
-        for entry in tests.join("integration").read_dir()? {
-            let path = format!("\"integration/{}/main.rs\"", entry?.file_name().display());
-            assert!(manifest.contains(&path), "tests/Cargo.toml has no [[test]] for {path}");
-        }
+    fn plain_cargo_test_covers_the_core() -> Result<()> {
+        let defaults = metadata(&Workspace::find()?)?["workspace_default_members"].to_string();
+        assert!(["dayfly-core", "dayfly-simulation"].iter().all(|name| defaults.contains(name)), "{defaults}");
+        Ok(())
+    }
+
+    #[test]
+    fn a_test_file_must_be_a_module_or_a_target() -> Result<()> {
+        let directory = dayfly_test_support::ScratchPath::new("members");
+        fs::create_dir_all(directory.join("fixtures"))?;
+        let main = directory.join("main.rs");
+        fs::write(&main, "mod listed;\n")?;
+        fs::write(directory.join("listed.rs"), "")?;
+        check_modules(&main)?;
+        fs::write(directory.join("forgotten.rs"), "")?;
+        assert!(check_modules(&main).is_err());
         Ok(())
     }
 
@@ -107,8 +134,6 @@ mod tests {
         let cli = tree("dayfly-cli")?;
         assert!(!cli.contains("wasmtime") && !cli.contains("dayfly-experiments"), "{cli}");
         let tests = workspace.root.join("tests").display().to_string();
-        let default_build = command::capture(workspace.cargo().args(["tree", "--edges", "normal,build"]))?;
-        assert_eq!(default_build, tree("dayfly")?, "`cargo build` must build only the binary");
         for host in ["dayfly", "dayfly-lambda", "dayfly-spin", crate::host_component::PACKAGE] {
             let tree = tree(host)?;
             for unwanted in [&tests, "dayfly-test-support", "dayfly-core"] {

@@ -18,7 +18,7 @@ use crate::rabbitmq::RabbitMq;
 use crate::test_counts::TestCounts;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
-use crate::{clients, command, debian, embedded, test_build};
+use crate::{clients, command, debian, embedded, quick_build};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -93,7 +93,7 @@ pub fn install_test_tools() -> Result<()> {
 /// Builds the packages, and returns a job that installs each in a clean environment and runs a
 /// cluster there. The caller builds the Node.js host and the packages of Lambda and Spin.
 pub fn job<'a>(workspace: &'a Workspace, program: &DayflyBinary) -> Result<Job<'a>> {
-    let directory = test_build::directory(workspace).join("package");
+    let directory = quick_build::directory(workspace).join("package");
     make(workspace, program, &directory)?;
     embedded::pack(workspace, &directory)?;
     let mut pytest = clients::python_tools(workspace)?.command("pytest")?;

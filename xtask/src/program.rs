@@ -10,8 +10,8 @@ use anyhow::{Context, Error, Result};
 use clap::Args;
 
 use crate::command;
-use crate::component::{self, BuiltComponent};
-use crate::test_build;
+use crate::component::{self, BuiltComponent, ComponentProfile};
+use crate::quick_build;
 use crate::toolchain::{self, Toolchain, ToolchainKind};
 use crate::workspace::Workspace;
 
@@ -34,37 +34,40 @@ pub struct DayflyBinary(PathBuf);
 
 impl DayflyBinary {
     /// Builds the binary that users run, with these additional cargo features. Without any, it is
-    /// the build of `cargo build --release`, so neither command repeats the work of the other.
+    /// the build of `cargo build --release --package dayfly`.
     pub fn build(workspace: &Workspace, forced: Option<ToolchainKind>, features: &[&str]) -> Result<Self> {
         let toolchain = Toolchain::find(workspace, forced)?;
         let mut cargo = workspace.cargo();
-        cargo.args(["build", "--release"]).args(features.iter().flat_map(|feature| ["--features", feature]));
-        if forced.is_some() {
-            // Cargo would keep a component that another toolchain has built.
-            command::run(cargo.env(component::VARIABLE, BuiltComponent::build(workspace, &toolchain)?.path))?;
-        } else {
-            // `dayfly-embed` builds the component too, but cargo would start it last. The component
-            // is optimized on one core, so start it first, beside the native crates.
-            cargo.env(toolchain::VARIABLE, toolchain.name());
-            thread::scope(|scope| {
-                let component = scope.spawn(|| BuiltComponent::build(workspace, &toolchain));
-                let native = command::run(&mut cargo);
-                command::joined(component).and(native)
-            })?;
-        }
-        let program = Self(workspace.target.join("release").join("dayfly"));
-        eprintln!("xtask: {} is ready", workspace.display_path(&program.0));
-        Ok(program)
+        cargo
+            .args(["build", "--release", "--package", "dayfly"])
+            .args(features.iter().flat_map(|feature| ["--features", feature]));
+        cargo.env(toolchain::VARIABLE, toolchain.name());
+        run_beside_component(workspace, &toolchain, ComponentProfile::Shipped, forced.is_some(), cargo)?;
+        Ok(Self(workspace.target.join("release").join("dayfly")).announced(workspace))
     }
 
-    /// Builds all binaries of the test build, and returns its `dayfly`.
+    /// Builds the binary that `cargo xtask test` reuses.
+    pub fn build_quickly(workspace: &Workspace, forced: Option<ToolchainKind>) -> Result<Self> {
+        let toolchain = Toolchain::find(workspace, forced)?;
+        let mut cargo = quick_build::native(workspace, &toolchain, "build");
+        cargo.args(["--bin", "dayfly", quick_build::WITH_TEST_FEATURES]);
+        run_beside_component(workspace, &toolchain, ComponentProfile::Quick, forced.is_some(), cargo)?;
+        Ok(Self::of_quick_build(workspace).announced(workspace))
+    }
+
+    fn announced(self, workspace: &Workspace) -> Self {
+        eprintln!("xtask: {} is ready", workspace.display_path(&self.0));
+        self
+    }
+
+    /// Builds all binaries of the quick build, and returns its `dayfly`.
     pub fn build_for_tests(workspace: &Workspace, component: &BuiltComponent) -> Result<Self> {
-        test_build::build_binaries(workspace, component)?;
-        Ok(Self::of_test_build(workspace))
+        quick_build::build_binaries(workspace, component)?;
+        Ok(Self::of_quick_build(workspace))
     }
 
-    pub fn of_test_build(workspace: &Workspace) -> Self {
-        Self(test_build::directory(workspace).join("dayfly"))
+    pub fn of_quick_build(workspace: &Workspace) -> Self {
+        Self(quick_build::directory(workspace).join("dayfly"))
     }
 
     pub fn path(&self) -> &Path {
@@ -81,4 +84,26 @@ impl DayflyBinary {
         let error = self.command().args(arguments).exec();
         Err::<(), _>(error).with_context(|| format!("cannot run {}", self.0.display())).unwrap_err()
     }
+}
+
+/// Builds the component, and runs a build of the binary that embeds it.
+fn run_beside_component(
+    workspace: &Workspace,
+    toolchain: &Toolchain,
+    profile: ComponentProfile,
+    is_toolchain_forced: bool,
+    mut cargo: Command,
+) -> Result<()> {
+    let build_component = || BuiltComponent::build_as(workspace, toolchain, profile);
+    if is_toolchain_forced {
+        // Cargo would keep a component that another toolchain has built.
+        return command::run(cargo.env(component::VARIABLE, build_component()?.path));
+    }
+    // `dayfly-embed` builds the component too, but cargo would start it last. Much of that build
+    // uses one core, so start it first, beside the native crates.
+    thread::scope(|scope| {
+        let component = scope.spawn(build_component);
+        let native = command::run(&mut cargo);
+        command::joined(component).and(native)
+    })
 }

@@ -12,9 +12,9 @@ use crate::embedded;
 use crate::faketime;
 use crate::lambda::{Bootstrap, Packager};
 use crate::program::DayflyBinary;
+use crate::quick_build;
 use crate::rabbitmq::RabbitMq;
 use crate::spin::SpinPackage;
-use crate::test_build;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
@@ -51,20 +51,28 @@ pub fn exec_soak(
     workspace: &Workspace,
     toolchain: &Toolchain,
     component: &BuiltComponent,
+    program: &DayflyBinary,
     args: &XtaskSoakArgs,
 ) -> Error {
-    let prepared = prepare(workspace, toolchain, component);
+    let prepared = prepare(workspace, toolchain, component, program);
     let error = prepared.map(|mut soak| soak.args(args.arguments()).exec());
     error.and_then(|error| Err::<(), _>(error).context("cannot run the soak test")).unwrap_err()
 }
 
-fn prepare(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltComponent) -> Result<Command> {
+fn prepare(
+    workspace: &Workspace,
+    toolchain: &Toolchain,
+    component: &BuiltComponent,
+    program: &DayflyBinary,
+) -> Result<Command> {
     let packager = Packager::new(workspace, Bootstrap::Deployed);
-    // This builds all binaries, including the soak test and the Spin emulator.
-    let zip = packager.package_x86_64(&DayflyBinary::build_for_tests(workspace, component)?)?;
+    // The soak test itself and the Spin emulator are part of the quick build.
+    quick_build::build_binaries(workspace, component)?;
+    let zip = packager.package_x86_64(program)?;
     let applications = SpinPackage::package_all(workspace, toolchain, component)?;
     embedded::build(workspace, toolchain)?;
-    let mut soak = Command::new(test_build::directory(workspace).join("soak"));
+    let mut soak = Command::new(quick_build::directory(workspace).join("soak"));
+    soak.env("DAYFLY_PROGRAM", program.path());
     packager.export_to(&zip, &mut soak)?;
     applications[0].export_to(&mut soak);
     let rabbitmq = RabbitMq::start_fresh(workspace, "rabbitmq-soak")?;

@@ -7,9 +7,9 @@ use crate::command;
 use crate::component::BuiltComponent;
 use crate::embedded;
 use crate::faketime;
+use crate::quick_build;
 use crate::rabbitmq::RabbitMq;
 use crate::spin::SpinPackage;
-use crate::test_build;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
@@ -28,9 +28,9 @@ pub fn make(workspace: &Workspace, toolchain: &Toolchain, name: &str, like: &str
     let component = BuiltComponent::build(workspace, toolchain)?;
     let applications = SpinPackage::package_all(workspace, toolchain, &component)?;
     embedded::build(workspace, toolchain)?;
-    test_build::build_binaries(workspace, &component)?;
+    quick_build::build_binaries(workspace, &component)?;
     let rabbitmq = RabbitMq::start_for_tests(workspace, 0)?;
-    let mut test = test_build::cargo(workspace, &component, "test");
+    let mut test = quick_build::cargo(workspace, &component, "test");
     rabbitmq.export_to(&mut test);
     applications[0].export_to(&mut test);
     faketime::export_to(&mut test)?;

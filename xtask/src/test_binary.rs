@@ -9,16 +9,24 @@ use serde_json::Value;
 use crate::command;
 use crate::harness::Job;
 
-/// The directories of the packages whose tests are CPU-bound and need no broker. They run
-/// separately, because they would make broker tests miss their deadlines.
-const CPU_BOUND_PACKAGES: [&str; 3] = ["component/core", "tests/model", "tests/simulation"];
-/// A test binary of another package that is also CPU-bound.
-const EXPERIMENTS: &str = "experiment";
+/// The directories of the packages whose tests are CPU-bound and need no broker.
+const CPU_BOUND_PACKAGES: [&str; 8] = [
+    "component/core",
+    "component/crypto",
+    "crates/amqp",
+    "crates/bucket-log",
+    "crates/common",
+    "crates/experiments",
+    "tests/model",
+    "tests/simulation",
+];
+/// The name of the binary that holds a package's integration tests.
+pub const INTEGRATION: &str = "integration";
 /// libtest flag that also runs the tests that are ignored because they need an external service.
 pub const WITH_SERVICES: &str = "--include-ignored";
 /// The ignored functions that are entry points or measurements rather than tests.
 const NOT_TESTS: [&str; 4] = [
-    "saves_until_it_is_killed",
+    "checkpoints::saves_until_it_is_killed",
     "random::one_seed",
     "structures::blocks::tests::choice_of_block_size",
     "structures::sketch::tests::measure_time_and_success_rate",
@@ -30,7 +38,7 @@ const CHECKED: [&str; 2] = ["dayfly_core", "dayfly_simulation"];
 #[derive(Debug, PartialEq, Eq)]
 pub struct TestBinary {
     /// The target's name, as in `cargo test --test NAME`.
-    pub name: String,
+    name: String,
     path: PathBuf,
     /// The directory of the binary's package, which is the working directory for its tests.
     directory: PathBuf,
@@ -46,23 +54,49 @@ impl TestBinary {
         Ok(binaries)
     }
 
-    pub fn is_cpu_bound(&self) -> bool {
-        self.name == EXPERIMENTS || CPU_BOUND_PACKAGES.iter().any(|package| self.directory.ends_with(package))
+    /// Returns the name of the package's directory.
+    pub fn package(&self) -> String {
+        self.directory.file_name().unwrap_or_default().display().to_string()
+    }
+
+    fn is_cpu_bound(&self) -> bool {
+        CPU_BOUND_PACKAGES.iter().any(|package| self.directory.ends_with(package))
+    }
+
+    /// Returns whether each top-level module needs a separate job. Some stop the job's broker, and
+    /// all mostly wait.
+    pub fn has_job_per_module(&self) -> bool {
+        self.name == INTEGRATION && !self.is_cpu_bound()
+    }
+
+    /// Returns the names of the binary's tests.
+    pub fn list(&self) -> Result<Vec<String>> {
+        let listing = command::capture(self.command().args(["--list", "--format", "terse"]))?;
+        Ok(listing.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
     }
 
     /// Returns the job that runs all tests of the binary.
     pub fn job<'a>(&self) -> Job<'a> {
-        let mut command = self.filtered(&[]);
-        command.arg("--exact").args(NOT_TESTS.iter().flat_map(|name| ["--skip", name]));
-        Job::of_commands(self.label(), vec![command])
+        self.job_of(&self.name, &[])
     }
 
-    /// Returns the command that runs the tests whose name contains one of `filters`.
-    pub fn filtered(&self, filters: &[&str]) -> Command {
+    /// Returns a job that runs exactly these tests, or all if none is given.
+    pub fn job_of<'a>(&self, name: &str, tests: &[String]) -> Job<'a> {
+        let mut command = self.command();
+        command.arg("--exact").args(tests).args(NOT_TESTS.iter().flat_map(|name| ["--skip", name]));
+        let label = format!("{}-{name}", self.package());
+        match self.is_cpu_bound() {
+            true => Job::of_commands(label, vec![command::low_priority(&command)]).in_background(),
+            false => Job::of_commands(label, vec![command]),
+        }
+    }
+
+    /// Returns the command that runs the tests, including those that need a service.
+    pub fn command(&self) -> Command {
         let mut command = Command::new(&self.path);
         // Use the same working directory and `CARGO_MANIFEST_DIR` as `cargo test`.
         command.current_dir(&self.directory).env("CARGO_MANIFEST_DIR", &self.directory);
-        command.arg(WITH_SERVICES).args(filters);
+        command.arg(WITH_SERVICES);
         command
     }
 
@@ -76,12 +110,6 @@ impl TestBinary {
             path: text(&message["executable"])?.into(),
             directory: Path::new(message["manifest_path"].as_str()?).parent()?.to_owned(),
         })
-    }
-
-    /// Returns the name prefixed with the package directory, since two packages may have tests of
-    /// the same name.
-    fn label(&self) -> String {
-        format!("{}-{}", self.directory.file_name().unwrap_or_default().display(), self.name)
     }
 }
 

@@ -1,5 +1,10 @@
 //! Counts passed, failed and skipped tests in the output of libtest, pytest and Node.js.
 
+use std::time::Duration;
+
+/// A job that takes longer is named in the report, so that the suite does not grow unnoticed.
+pub const SLOW_JOB: Duration = Duration::from_secs(90);
+
 /// Test counts, summed over the test binaries of a run.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct TestCounts {
@@ -7,6 +12,8 @@ pub struct TestCounts {
     pub failed: u64,
     /// The skipped tests, each as `NAME: REASON`.
     pub skipped: Vec<String>,
+    /// The duration and label of each job that exceeded [`SLOW_JOB`], slowest first.
+    pub slow_jobs: Vec<(Duration, String)>,
 }
 
 impl TestCounts {
@@ -52,6 +59,14 @@ impl TestCounts {
         }
     }
 
+    /// Records the duration of a finished job.
+    pub fn add_job(&mut self, label: &str, time: Duration) {
+        if time > SLOW_JOB {
+            let position = self.slow_jobs.partition_point(|(other, _)| *other > time);
+            self.slow_jobs.insert(position, (time, label.to_owned()));
+        }
+    }
+
     /// Records that the test or step `name` did not run.
     pub fn skip(&mut self, name: &str, reason: &str) {
         self.skipped.push(format!("{name}: {reason}"));
@@ -67,6 +82,8 @@ fn number_before(text: &str, word: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::TestCounts;
 
     const OUTPUT: &str = "\
@@ -82,7 +99,8 @@ a line of a test: test result: 9 passed
 ";
 
     fn counts(passed: u64, failed: u64, skipped: &[&str]) -> TestCounts {
-        TestCounts { passed, failed, skipped: skipped.iter().map(|line| (*line).to_owned()).collect() }
+        let skipped = skipped.iter().map(|line| (*line).to_owned()).collect();
+        TestCounts { passed, failed, skipped, slow_jobs: Vec::new() }
     }
 
     fn parsed(output: &str) -> TestCounts {
@@ -95,6 +113,16 @@ a line of a test: test result: 9 passed
     fn libtest_summaries_are_summed_and_other_lines_are_not() {
         let skipped = ["b: needs a broker", "c: no spin: set DAYFLY_SPIN", "d: no reason given"];
         assert_eq!(parsed(OUTPUT), counts(13, 2, &skipped));
+    }
+
+    #[test]
+    fn jobs_over_90_seconds_are_listed_slowest_first() {
+        let mut counts = TestCounts::default();
+        for (label, seconds) in [("slow", 91), ("quick", 90), ("slowest", 300)] {
+            counts.add_job(label, Duration::from_secs(seconds));
+        }
+        let labels: Vec<&str> = counts.slow_jobs.iter().map(|(_, label)| label.as_str()).collect();
+        assert_eq!(labels, ["slowest", "slow"]);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::command;
 use crate::component::{self, BuiltComponent};
-use crate::test_build;
+use crate::quick_build;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
@@ -79,7 +79,7 @@ pub fn test(workspace: &Workspace, toolchain: &Toolchain, revisions: &[String]) 
             .collect::<Result<_>>()?,
     };
     let component = BuiltComponent::build(workspace, toolchain)?;
-    let mut test = test_build::cargo(workspace, &component, "test");
+    let mut test = quick_build::cargo(workspace, &component, "test");
     export_to(&earlier, &mut test)?;
     command::run(test.args(["--test", "upgrade", "--", crate::test_binary::WITH_SERVICES]))
 }

@@ -2,9 +2,6 @@
 //! its state. Covers every source of change: requests, peers, triggers, bounded counter leases and
 //! folding.
 
-#[expect(dead_code, reason = "shared with tests that use all of it")]
-mod stepped;
-
 use std::collections::VecDeque;
 
 use dayfly_common::Rng;
@@ -16,7 +13,8 @@ use dayfly_core::replica::Replica;
 use dayfly_core::store::Store;
 use dayfly_core::time::Timestamp;
 use serde_json::{Value, json};
-use stepped::{BEGIN, CLUSTER, SteppedReplica};
+
+use crate::stepped::{BEGIN, CLUSTER, SteppedReplica};
 
 const NAMES: [&str; 2] = ["a", "b"];
 const STEP_MS: u64 = 50;

@@ -2,8 +2,6 @@
 //! bootstrap, moving the state to a fresh instance (recycling), mixed versions and encrypted
 //! frames.
 
-mod stepped;
-
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -13,7 +11,8 @@ use dayfly_core::http::Request;
 use dayfly_core::keys::ClusterKeys;
 use dayfly_core::replica::Replica;
 use dayfly_core::time::Timestamp;
-use stepped::{BEGIN, CLUSTER, SteppedReplica, bodies};
+
+use crate::stepped::{BEGIN, CLUSTER, SteppedReplica, bodies};
 
 impl SteppedReplica {
     /// Starts a replica that bootstraps from its peers.

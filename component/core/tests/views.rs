@@ -1,8 +1,6 @@
 //! Checks incrementally maintained views against a reference model that recomputes each query from
 //! the same replica's keys.
 
-mod stepped;
-
 use std::collections::BTreeMap;
 
 use dayfly_common::Rng;
@@ -10,7 +8,8 @@ use dayfly_core::config::Config;
 use dayfly_core::http::Request;
 use dayfly_core::time::Timestamp;
 use serde_json::{Value, json};
-use stepped::{BEGIN, CLUSTER, SteppedReplica, bodies};
+
+use crate::stepped::{BEGIN, CLUSTER, SteppedReplica, bodies};
 
 fn awake(mut stepped: SteppedReplica) -> SteppedReplica {
     stepped.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 3_000_000), turn));

@@ -1,8 +1,6 @@
 //! Tests checkpoints in an object store. Real replicas use an in-memory store that injects delays
 //! and failures, and records its contents after each deletion.
 
-mod guest;
-
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
@@ -20,6 +18,8 @@ use dayfly_test_support::poll::eventually;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::sleep;
+
+use crate::guest;
 
 const VISITS: &str = "/v1/data/gcounter/visits";
 

@@ -1,8 +1,6 @@
 //! Tests `DirectoryStore`, the checkpoint store on the file system: crash safety, corrupt files,
 //! locking, and its use by replicas.
 
-mod guest;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -18,6 +16,8 @@ use dayfly_engine::{
     Bus, BusConfig, CheckpointError, CheckpointStore, DirectoryStore, Limits, Loaded, MemoryStore, Replica,
     ReplicaOptions, Rng, Runtime, SystemWorld,
 };
+
+use crate::guest;
 
 /// Timeout for expected events, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -242,7 +242,7 @@ async fn saves_survive_kill_and_lock_excludes_other_processes() {
     let mut stored = 0;
     for round in 0..12 {
         let child = Command::new(std::env::current_exe().expect("this is a program"))
-            .args(["saves_until_it_is_killed", "--exact", "--ignored", "--nocapture"])
+            .args(["checkpoints::saves_until_it_is_killed", "--exact", "--ignored", "--nocapture"])
             .env(DIRECTORY_ENV, &directory)
             .stdout(Stdio::piped())
             .stderr(Stdio::null())

@@ -1,8 +1,6 @@
 //! Tests replicas that run only during periods granted by the platform, as on AWS Lambda, and
 //! frames that the host passes in with `Replica::deliver`.
 
-mod guest;
-
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -13,6 +11,8 @@ use dayfly_engine::{
     Attachment, Broker, Bus, BusConfig, Faults, Grant, InvokeError, Lease, Limits, LinkEvent, Phase, Replica,
     ReplicaOptions, Runtime, SystemWorld,
 };
+
+use crate::guest;
 
 /// Timeout for expected events, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);

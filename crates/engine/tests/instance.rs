@@ -1,8 +1,6 @@
 //! Tests `Runtime` and `Instance`: isolation of misbehaving guests, precompiled artifacts, and
 //! memory use per instance.
 
-mod guest;
-
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -15,6 +13,8 @@ use dayfly_engine::contract::{Config, Frame, Part, Receipt, Request, Verdict};
 use dayfly_engine::{
     CallError, Cause, Instance, Limits, Lost, Runtime, RuntimeError, SystemWorld, Target, VirtualClock, VirtualWorld,
 };
+
+use crate::guest;
 
 const MEMORY_BYTES: u64 = 16 << 20;
 
@@ -319,7 +319,7 @@ fn a_thousand_replicas_fit_a_small_process() {
         // measurement.
         let program = std::env::current_exe().expect("it runs");
         let mut child = std::process::Command::new(program);
-        child.args(["--exact", "a_thousand_replicas_fit_a_small_process", "--nocapture"]).env(ALONE, "1");
+        child.args(["--exact", "instance::a_thousand_replicas_fit_a_small_process", "--nocapture"]).env(ALONE, "1");
         let output = child.output().expect("it runs once more");
         let stdout = String::from_utf8_lossy(&output.stdout);
         assert!(

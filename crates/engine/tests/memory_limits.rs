@@ -2,11 +2,11 @@
 //! and the memory limit that hosts use. Each request must return a result or a clear error, and
 //! none may trap.
 
-mod guest;
-
 use dayfly_engine::contract::{Config, Receipt, Request, Verdict};
 use dayfly_engine::{Instance, KeyLimits, Limits, Runtime, SystemWorld};
 use serde_json::{Value, json};
+
+use crate::guest;
 
 const BODY_BYTES_MAX: usize = 2 << 20;
 const PAYLOAD_BYTES: usize = 65_000;

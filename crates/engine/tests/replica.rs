@@ -1,7 +1,5 @@
 //! Tests `Replica` on the in-process bus: writes, freezes, broken connections and kills.
 
-mod guest;
-
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -12,6 +10,8 @@ use dayfly_engine::{
     Attachment, Broker, BrokerError, Bus, BusConfig, Cause, Confirm, Ended, Faults, InvokeError, Lease, Limits, Link,
     LinkEvent, LogReader, MemoryStore, Phase, Replica, ReplicaOptions, Runtime, StartError, SystemWorld,
 };
+
+use crate::guest;
 
 /// Timeout for expected events, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);

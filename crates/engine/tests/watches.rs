@@ -1,8 +1,6 @@
 //! Tests that watches on a real replica share responses, see their own writes, and free their
 //! responses when the last subscriber leaves.
 
-mod guest;
-
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -10,6 +8,8 @@ use dayfly_engine::contract::{Config, Request, Response};
 use dayfly_engine::{Bus, BusConfig, Limits, Replica, ReplicaOptions, Runtime, SystemWorld, Watched};
 use serde_json::Value;
 use tokio::time::timeout;
+
+use crate::guest;
 
 const VISITS: &str = "/v1/data/gcounter/visits";
 const OTHER: &str = "/v1/data/gcounter/other";

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Parser;
-use dayfly_tests::bench::BenchmarkArguments;
+use dayfly_benches::BenchmarkArguments;
 use dayfly_tests::bucket_only::BucketCluster;
 use dayfly_tests::function::SimulatedFunction;
 use serde_json::{Value, json};

@@ -6,7 +6,7 @@ mod latency;
 
 use anyhow::Result;
 use clap::Parser;
-use dayfly_tests::bench::BenchmarkArguments;
+use dayfly_benches::BenchmarkArguments;
 
 fn main() -> Result<()> {
     let arguments = BenchmarkArguments::parse();

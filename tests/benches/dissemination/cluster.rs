@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use dayfly_benches::cluster_keys;
 use dayfly_engine::amqp::{self, AmqpConfig};
 use dayfly_engine::contract::{Config, Request, Response};
 use dayfly_engine::{
     AmqpBroker, Broker, Keys, Lease, Phase, Replica, ReplicaOptions, SystemWorld, Traffic, default_config,
 };
-use dayfly_tests::bench::cluster_keys;
 use dayfly_tests::component::runtime;
 use serde::Deserialize;
 use tokio::task::JoinSet;

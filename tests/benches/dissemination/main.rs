@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
-use dayfly_tests::bench::{BenchmarkArguments, load_average};
+use dayfly_benches::{BenchmarkArguments, load_average};
 use dayfly_tests::rng::SimRng;
 use serde::Serialize;
 

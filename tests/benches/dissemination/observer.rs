@@ -9,11 +9,11 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use dayfly_benches::cluster_keys;
 use dayfly_core::keys::{ClusterKeys, SealDestination};
 use dayfly_engine::broker::BoxFuture;
 use dayfly_engine::contract::{Frame, Route};
 use dayfly_engine::{AmqpBroker, Attachment, Broker, BrokerError, Link, LinkEvent, LogReader};
-use dayfly_tests::bench::cluster_keys;
 use tokio::sync::Notify;
 
 /// Collects observations from all broker connections of a cluster.

@@ -13,7 +13,7 @@ mod wrk;
 
 use anyhow::Result;
 use clap::Parser;
-use dayfly_tests::bench::BenchmarkArguments;
+use dayfly_benches::BenchmarkArguments;
 use serde::Serialize;
 
 use crate::listing::{ListingTime, NodeMemory};

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
-use dayfly_tests::bench::{BenchmarkArguments, load_average};
+use dayfly_benches::{BenchmarkArguments, load_average};
 use serde::Serialize;
 
 use crate::hour::{CASES, HourlyCost};

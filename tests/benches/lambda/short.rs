@@ -5,7 +5,7 @@ use std::time::Duration;
 use std::{fmt, thread};
 
 use anyhow::{Result, ensure};
-use dayfly_tests::bench::BenchmarkArguments;
+use dayfly_benches::BenchmarkArguments;
 use dayfly_tests::counter::CounterFunction::{self, Layer, Npm, NpmUnwrapped, Remote};
 use dayfly_tests::counter::PATH;
 use dayfly_tests::node::{NodeProcess, fresh_cluster};

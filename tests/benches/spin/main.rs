@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Parser;
+use dayfly_benches::{BenchmarkArguments, load_average};
 use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory};
-use dayfly_tests::bench::{BenchmarkArguments, load_average};
 use dayfly_tests::node::fresh_cluster;
 use serde::Serialize;
 

@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use clap::Parser;
+use dayfly_benches::BenchmarkArguments;
 use dayfly_engine::contract::{Config, Frame, Receipt, Request, Verdict};
 use dayfly_engine::{Instance, Limits, Rng, Runtime, SystemWorld, World, default_config};
-use dayfly_tests::bench::BenchmarkArguments;
 use serde_json::{Value, json};
 
 const ROUNDS: usize = 15;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
-use dayfly_tests::bench::BenchmarkArguments;
+use dayfly_benches::BenchmarkArguments;
 use dayfly_tests::platform::Pid;
 use dayfly_tests::process::DayflyProcess;
 use serde::Serialize;

@@ -7,8 +7,8 @@ use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use dayfly_tests::process::program_file;
 use serde_json::json;
 
-use crate::garage::Garage;
-use crate::{expect, expect_visits, function, increment_times, program, up};
+use crate::bucket::garage::Garage;
+use crate::bucket::{expect, expect_visits, function, increment_times, program, up};
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]

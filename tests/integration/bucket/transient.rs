@@ -13,8 +13,8 @@ use dayfly_tests::process::DayflyProcess;
 use dayfly_tests::s3_proxy::{S3Fault, S3FaultProxy};
 use serde_json::json;
 
-use crate::garage::Garage;
-use crate::{
+use crate::bucket::garage::Garage;
+use crate::bucket::{
     SAVE_ON_WRITE_ONLY, VISITS, expect, expect_startup_failure, expect_visits, function, increment, increment_times,
     program, up,
 };

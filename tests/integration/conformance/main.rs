@@ -12,15 +12,11 @@ use anyhow::{Result, ensure};
 use dayfly_conformance::backend::Runner;
 use dayfly_conformance::executor::run_scenario;
 use dayfly_conformance::scenario::{ConformanceScenario, read_directory};
-use dayfly_tests::application::SpinRuntime;
 use dayfly_tests::difference::{KnownDifference, read_differences};
-use dayfly_tests::embedded::EmbeddedRunner;
-use dayfly_tests::lambda::LambdaRunner;
 use dayfly_tests::matrix::{self, MatrixCell, ResultMatrix};
 use dayfly_tests::native::NativeRunner;
 use dayfly_tests::node::NodeRunner;
 use dayfly_tests::program::ProgramRunner;
-use dayfly_tests::spin::SpinRunner;
 use dayfly_tests::stepped::SteppedRunner;
 use dayfly_tests::{sample, services};
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
@@ -30,6 +26,9 @@ use libtest_mimic::{Arguments, Completion, Failed, Trial};
 const RUNNERS_VARIABLE: &str = "DAYFLY_TEST_RUNNERS";
 /// The runners that need no external service.
 const SELF_CONTAINED: [&str; 4] = ["core", "component", "native", "program"];
+/// The runners that this build lacks.
+const UNBUILT: &[&str] =
+    if cfg!(feature = "all-hosts") { &[] } else { &["embedded", "lambda", "layer", "spin", "spin-real"] };
 
 fn main() -> Result<()> {
     let mut arguments = Arguments::from_args();
@@ -44,18 +43,15 @@ fn main() -> Result<()> {
         Arc::new(NativeRunner),
         program.clone(),
         Arc::new(NodeRunner),
-        Arc::new(EmbeddedRunner),
-        Arc::new(LambdaRunner::Simulator),
-        Arc::new(LambdaRunner::Layer),
-        Arc::new(SpinRunner(SpinRuntime::Emulator)),
-        Arc::new(SpinRunner(SpinRuntime::Real)),
     ];
+    runners.extend(other_hosts());
     let mut runner_names: Vec<&str> = runners.iter().map(|runner| runner.name()).collect();
+    let known_names = [&runner_names, UNBUILT].concat();
     let scenario_names: Vec<&str> = scenarios.iter().map(|scenario| scenario.name.as_str()).collect();
-    let differences = read_differences(&directory.join("known-differences.toml"), &runner_names, &scenario_names)?;
+    let differences = read_differences(&directory.join("known-differences.toml"), &known_names, &scenario_names)?;
     let all_runners = runners.clone();
     for name in sample::SAMPLED.into_iter().flat_map(<[&str; 2]>::from) {
-        ensure!(runner_names.contains(&name), "{name} is sampled, but the runners are {runner_names:?}");
+        ensure!(known_names.contains(&name), "{name} is sampled, but the runners are {known_names:?}");
     }
     if let Ok(chosen) = env::var(RUNNERS_VARIABLE) {
         let chosen: Vec<&str> = chosen.split(',').collect();
@@ -65,7 +61,7 @@ fn main() -> Result<()> {
         runners.retain(|runner| chosen.contains(&runner.name()));
     }
     let matrix = Arc::new(ResultMatrix::new(scenarios.len(), runners.len()));
-    let mut trials = Vec::new();
+    let mut trials: Vec<Trial> = UNBUILT.iter().map(|name| services::skipped(name, "the packaged hosts")).collect();
     for (runner_at, runner) in runners.iter().enumerate() {
         if !services::are_requested(&arguments) && !SELF_CONTAINED.contains(&runner.name()) {
             trials.push(services::skipped(runner.name(), "RabbitMQ and the packaged hosts"));
@@ -111,6 +107,27 @@ fn main() -> Result<()> {
         matrix.write(Path::new(&file), &scenario_names, &runner_names)?;
     }
     conclusion.exit()
+}
+
+#[cfg(feature = "all-hosts")]
+fn other_hosts() -> Vec<Arc<dyn Runner>> {
+    use dayfly_tests::application::SpinRuntime;
+    use dayfly_tests::embedded::EmbeddedRunner;
+    use dayfly_tests::lambda::LambdaRunner;
+    use dayfly_tests::spin::SpinRunner;
+
+    vec![
+        Arc::new(EmbeddedRunner),
+        Arc::new(LambdaRunner::Simulator),
+        Arc::new(LambdaRunner::Layer),
+        Arc::new(SpinRunner(SpinRuntime::Emulator)),
+        Arc::new(SpinRunner(SpinRuntime::Real)),
+    ]
+}
+
+#[cfg(not(feature = "all-hosts"))]
+fn other_hosts() -> Vec<Arc<dyn Runner>> {
+    Vec::new()
 }
 
 /// Runs a scenario. Returns an error for any failure except a known difference.

@@ -17,7 +17,7 @@ use dayfly_core::time::{Timestamp, Turn};
 use dayfly_tests::stepped::to_core;
 use serde_json::Value;
 
-use crate::{HOST_SCENARIOS, report, serve};
+use crate::deployments::{HOST_SCENARIOS, report, serve};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const LEASE: &str = "dayfly-lease";

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use crate::{document, root};
+use crate::guarantees::{document, root};
 
 /// Returns the Rust source under `path`, without test modules and whitespace.
 fn source(path: &Path) -> Result<String> {

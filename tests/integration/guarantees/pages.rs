@@ -92,7 +92,7 @@ fn has_heading(page: &Path, anchor: &str) -> Result<bool> {
 
 #[test]
 fn links_and_paths_in_pages_exist() -> Result<()> {
-    let missing = missing(&crate::root())?;
+    let missing = missing(&crate::guarantees::root())?;
     ensure!(missing.is_empty(), "broken references:\n  {}", missing.join("\n  "));
     Ok(())
 }

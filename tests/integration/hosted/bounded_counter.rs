@@ -9,7 +9,7 @@ use dayfly_test_support::poll::await_that;
 use dayfly_tests::node::{NodeProcess, fresh_cluster, settle};
 use serde_json::{Value, json};
 
-use crate::{expect, json_of, send_request};
+use crate::hosted::{expect, json_of, send_request};
 
 const PATH: &str = "/v1/data/bcounter/tickets";
 const STOCK: u64 = 300;

@@ -4,8 +4,8 @@ use anyhow::{Result, ensure};
 use dayfly_tests::node::broker_url;
 use serde_json::{Value, json};
 
-use crate::all_hosts::AllHosts;
-use crate::{json_of, send_request};
+use crate::hosted::all_hosts::AllHosts;
+use crate::hosted::{json_of, send_request};
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]

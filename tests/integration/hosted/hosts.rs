@@ -16,8 +16,8 @@ use dayfly_tests::program::UpProcess;
 use dayfly_tests::seaweedfs;
 use serde_json::{Value, json};
 
-use crate::hook::{Hook, RecordedCall};
-use crate::{expect, idempotency, json_of, send_request, watches};
+use crate::hosted::hook::{Hook, RecordedCall};
+use crate::hosted::{expect, idempotency, json_of, send_request, watches};
 
 /// Dummy AWS credentials.
 const KEYS: [(&str, &str); 3] =

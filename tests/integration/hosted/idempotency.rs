@@ -9,7 +9,7 @@ use dayfly_conformance::http::TestResponse;
 use dayfly_test_support::poll::await_that;
 use serde_json::{Value, json};
 
-use crate::{json_of, send_request};
+use crate::hosted::{json_of, send_request};
 
 /// Required number of races, in which two replicas both apply a request before receiving the
 /// other's write.

@@ -10,7 +10,7 @@ use dayfly_conformance::http::TestResponse;
 use dayfly_test_support::poll::await_that;
 use serde_json::{Value, json};
 
-use crate::{expect, json_of, send_request};
+use crate::hosted::{expect, json_of, send_request};
 
 pub fn streams_report_changes(url: &str) -> Result<()> {
     let key = "/v1/data/gcounter/likes%2Fanna";

@@ -19,7 +19,7 @@ use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
 use dayfly_tests::process::program_file;
 use serde_json::{Value, json};
 
-use crate::consumed_queues;
+use crate::lambda::consumed_queues;
 
 const COUNTER: &str = "/v1/data/gcounter/k";
 

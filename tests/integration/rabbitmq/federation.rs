@@ -11,7 +11,7 @@ use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
 use dayfly_tests::process::program_file;
 use serde_json::{Value, json};
 
-use crate::write;
+use crate::rabbitmq::write;
 
 /// Returns the verdict of the federation check of `dayfly doctor`.
 fn verdict(cluster: &str) -> Result<Value> {

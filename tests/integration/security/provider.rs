@@ -9,8 +9,8 @@ use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::await_that;
 use serde_json::{Value, json};
 
-use crate::provider_rig::{ProviderProcess, RelyingHost};
-use crate::{run, send_request, stdout_of};
+use crate::security::provider_rig::{ProviderProcess, RelyingHost};
+use crate::security::{run, send_request, stdout_of};
 
 const ISSUER: &str = "https://id.example/";
 const CLAIM: &str = "https://shop.example/grants";
@@ -65,7 +65,7 @@ fn await_response(url: &str, token: &str, status: u16, text: &str) -> Result<()>
 fn check_host(host: RelyingHost) -> Result<()> {
     let provider = ProviderProcess::start()?;
     let (url, _running) = host.start(&[&SETTINGS[..], &[("token-jwks", &provider.url)]].concat())?;
-    crate::expect(&url, NEWS, &[], 401, "no_token")?;
+    crate::security::expect(&url, NEWS, &[], 401, "no_token")?;
     let began = Instant::now();
     provider_shapes_are_accepted(&url, &provider)?;
     rights_come_from_rules_and_the_claim(&url, &provider)?;

@@ -11,7 +11,7 @@ use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use dayfly_tests::platform::{LambdaPlatform, LambdaPlatformServer, LambdaPlatformSettings};
 use serde_json::{Value, json};
 
-use crate::expect;
+use crate::security::expect;
 
 pub struct ProviderProcess {
     child: Child,

@@ -12,7 +12,7 @@ use dayfly_tests::function::{SimulatedFunction, tokio};
 use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
 use serde_json::json;
 
-use crate::{expect, send_request, stderr_of_failure};
+use crate::security::{expect, send_request, stderr_of_failure};
 
 const OLD: &str = "old-0123456789abcdef0123456789abcdef";
 const NEW: &str = "new-0123456789abcdef0123456789abcdef";

@@ -9,7 +9,7 @@ use dayfly_tests::application::SpinStateDirectory;
 use dayfly_tests::node::broker_url;
 use dayfly_tests::process::{DayflyProcess, program_file};
 
-use crate::{run, send_request, stdout_of};
+use crate::security::{run, send_request, stdout_of};
 
 /// Listens on a documentation address (RFC 5737), so that no port is actually opened.
 const BEYOND_LOOPBACK: &str = "--listen 192.0.2.1:8080";

@@ -7,7 +7,7 @@ use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use dayfly_tests::platform::{LambdaPlatform, LambdaPlatformServer, LambdaPlatformSettings};
 use dayfly_tests::process::DayflyProcess;
 
-use crate::{expect, send_request, stderr_of_failure, stdout_of};
+use crate::security::{expect, send_request, stderr_of_failure, stdout_of};
 
 const READ: &str = "GET /v1/data/gcounter/anna-cart";
 const WRITE: &str = r#"POST /v1/data/gcounter/anna-cart {"increment":1}"#;

@@ -13,7 +13,7 @@ use dayfly_engine::contract;
 use wasmtime::component::{Component, ComponentType, Linker, Lower};
 use wasmtime::{Engine, OptLevel, Store, StoreContextMut};
 
-use crate::{ALLOCATIONS, golden};
+use crate::sizes::{ALLOCATIONS, golden};
 
 const CLUSTER: &str = "work";
 const NOW_MS: u64 = 1_800_000_000_000;

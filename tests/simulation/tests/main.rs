@@ -19,6 +19,7 @@ mod random;
 mod search;
 mod short_lived;
 mod sleep;
+mod store;
 
 use std::collections::BTreeSet;
 

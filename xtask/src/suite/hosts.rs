@@ -1,12 +1,14 @@
 //! What `--ci` and `--all` add to the suite: the packages of Lambda, Spin and Node.js, and the jobs
 //! that need them or further tools.
 
+use std::env;
 use std::process::Command;
 
 use anyhow::Result;
 use clap::ValueEnum;
 
 use super::TestArgs;
+use super::plan::Level;
 use crate::artifact::{self, Artifact};
 use crate::broker_tests::{self, VERSION_DEPENDENT};
 use crate::clients::ClientSuite;
@@ -21,7 +23,10 @@ use crate::test_counts::TestCounts;
 use crate::toolchain::{Toolchain, ToolchainKind};
 use crate::upgrade::{self, EarlierBuild};
 use crate::workspace::Workspace;
-use crate::{command, debian, embedded, host_component, object_stores, packages, pyjwt};
+use crate::{command, debian, embedded, host_component, object_stores, packages, pyjwt, templates};
+
+/// The client suites that run only with `--all`.
+const NIGHTLY_SUITES: [ClientSuite; 3] = [ClientSuite::LambdaNodes, ClientSuite::Outage, ClientSuite::Schemathesis];
 
 pub(super) struct OtherHosts<'a> {
     workspace: &'a Workspace,
@@ -38,7 +43,7 @@ pub(super) struct OtherHosts<'a> {
 impl<'a> OtherHosts<'a> {
     /// Installs the tools, and counts the tests for which one is missing as skipped.
     pub(super) fn install(workspace: &'a Workspace, args: TestArgs, counts: &mut TestCounts) -> Result<Self> {
-        let bootstrap = if args.all { Bootstrap::Deployed } else { Bootstrap::OfTestBuild };
+        let bootstrap = if args.all { Bootstrap::Deployed } else { Bootstrap::OfQuickBuild };
         let mut environment = Command::new("none");
         lambda::python(workspace)?;
         pyjwt::export_to(workspace, &mut environment)?;
@@ -56,9 +61,9 @@ impl<'a> OtherHosts<'a> {
         if !hosts.has_object_stores {
             counts.skip(object_stores::TESTS, object_stores::MISSING);
         }
-        let program = DayflyBinary::of_test_build(workspace);
+        let program = DayflyBinary::of_quick_build(workspace);
         for suite in ClientSuite::value_variants() {
-            if args.all || (args.ci && *suite != ClientSuite::Schemathesis) {
+            if args.all || (args.ci && !NIGHTLY_SUITES.contains(suite)) {
                 hosts.jobs.push(suite.job(workspace, program.path())?);
             }
         }
@@ -69,6 +74,7 @@ impl<'a> OtherHosts<'a> {
     }
 
     fn install_for_nightly(&mut self, counts: &mut TestCounts) -> Result<()> {
+        templates::check(self.workspace)?;
         self.current_broker = Installation::current(self.workspace)?;
         if self.current_broker.is_none() {
             counts.skip("tests on the current RabbitMQ", "needs micromamba on the PATH");
@@ -90,7 +96,11 @@ impl<'a> OtherHosts<'a> {
     ) -> Result<()> {
         let (workspace, bless) = (self.workspace, self.args.bless);
         let machine_paths = &machine_paths(workspace, toolchain)?;
-        let applications = SpinPackage::package_all(workspace, toolchain, replica)?;
+        // The emulator runs only the newest guest, but a real Spin may need the other.
+        let applications = match self.args.level() == Level::All || env::var_os("DAYFLY_SPIN").is_some() {
+            true => SpinPackage::package_all(workspace, toolchain, replica)?,
+            false => vec![SpinPackage::package_newest(workspace, toolchain, replica)?],
+        };
         for SpinPackage { release, guest, .. } in &applications {
             let (name, golden, imports) = (release.tests, release.golden, &spin::GUEST_IMPORTS);
             artifact::check(
@@ -112,13 +122,13 @@ impl<'a> OtherHosts<'a> {
         embedded::build(workspace, toolchain).map(drop)
     }
 
-    /// Builds the packages that contain a native binary, and adds the jobs for `binaries`. With
-    /// `--all`, the packages contain the binary that users run.
+    /// Builds the packages that contain a native binary. With `--all`, they contain the binary that
+    /// users run.
     pub(super) fn package(mut self, forced: Option<ToolchainKind>, binaries: &[TestBinary]) -> Result<Self> {
         let workspace = self.workspace;
         let program = match self.args.all {
             true => DayflyBinary::build(workspace, forced, &[])?,
-            false => DayflyBinary::of_test_build(workspace),
+            false => DayflyBinary::of_quick_build(workspace),
         };
         self.packager.export_to(&self.packager.package_x86_64(&program)?, &mut self.environment)?;
         if self.tests_packages {
@@ -127,14 +137,13 @@ impl<'a> OtherHosts<'a> {
         if let Some(current) = self.current_broker.take() {
             self.jobs.push(broker_tests::job(current, workspace, binaries, &VERSION_DEPENDENT)?);
         }
-        let runnable = binaries.iter().filter(|binary| self.has_object_stores || binary.name != object_stores::TESTS);
-        self.jobs.extend(runnable.map(TestBinary::job));
         Ok(self)
     }
 
-    /// Returns the jobs, and adds their environment variables to `common`.
-    pub(super) fn into_jobs(self, common: &mut Command) -> Vec<Job<'a>> {
+    /// Adds the jobs and their environment variables, and removes the job that cannot run.
+    pub(super) fn add_to(self, jobs: &mut Vec<Job<'a>>, common: &mut Command) {
         command::copy_environment(common, &self.environment);
-        self.jobs
+        jobs.retain(|job| self.has_object_stores || job.label() != object_stores::TESTS);
+        jobs.extend(self.jobs);
     }
 }

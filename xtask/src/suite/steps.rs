@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use crate::test_counts::TestCounts;
+use crate::test_counts::{SLOW_JOB, TestCounts};
 
 #[derive(Default)]
 pub(super) struct Steps {
@@ -27,12 +27,18 @@ impl Steps {
         outcome.map_err(|error| error.context(format!("the step \"{name}\" failed")))
     }
 
-    /// Prints the times, the skipped tests, any error and the totals.
+    /// Prints the times, the slow jobs, the skipped tests, any error and the totals.
     pub(super) fn report(self, outcome: Result<()>) -> ExitCode {
-        let TestCounts { passed, mut failed, skipped } = self.counts;
+        let TestCounts { passed, mut failed, skipped, slow_jobs } = self.counts;
         println!("\n== times");
         for (name, time) in &self.finished {
             println!("{:>8.1} s  {name}", time.as_secs_f64());
+        }
+        if !slow_jobs.is_empty() {
+            println!("\n== jobs over {} s", SLOW_JOB.as_secs());
+        }
+        for (time, label) in slow_jobs {
+            println!("{:>8.1} s  {label}", time.as_secs_f64());
         }
         if !skipped.is_empty() {
             println!("\n== skipped\n{}", skipped.join("\n"));

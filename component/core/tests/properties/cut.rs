@@ -10,10 +10,10 @@ use dayfly_core::intervals::DotSet;
 use dayfly_core::store::{DotRange, StatePiece, Store};
 use proptest::prelude::*;
 
-use crate::contents::{Contents, whole};
-use crate::execution::{Execution, RngExt};
-use crate::history::{REPLICAS, any_history, fill_bytes};
-use crate::reconcile::check_tiling;
+use crate::properties::contents::{Contents, whole};
+use crate::properties::execution::{Execution, RngExt};
+use crate::properties::history::{REPLICAS, any_history, fill_bytes};
+use crate::properties::reconcile::check_tiling;
 
 /// Bytes by which an encoded chunk may exceed its target size. This allows for the length prefixes
 /// in the encoding, and for the chunk's first entry with its writer id and key.

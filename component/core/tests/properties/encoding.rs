@@ -14,8 +14,8 @@ use dayfly_core::snapshot::LogGrowth;
 use dayfly_core::time::Timestamp;
 use proptest::prelude::*;
 
-use crate::contents::{Contents, store_of};
-use crate::wire::{CLUSTER, chunk, frame, mutate, mutations};
+use crate::properties::contents::{Contents, store_of};
+use crate::properties::wire::{CLUSTER, chunk, frame, mutate, mutations};
 
 fn token() -> impl Strategy<Value = SessionToken> {
     let writers =

@@ -12,9 +12,9 @@ use dayfly_core::intervals::DotSet;
 use dayfly_core::store::{DotRange, Store, Write};
 use dayfly_core::types;
 
-use crate::contents::{Contents, whole};
-use crate::history::{HistoryStep, KeyedOperation, PartialTransfer, REPLICAS, SyncMethod};
-use crate::reconcile;
+use crate::properties::contents::{Contents, whole};
+use crate::properties::history::{HistoryStep, KeyedOperation, PartialTransfer, REPLICAS, SyncMethod};
+use crate::properties::reconcile;
 
 /// Random choices derived from a seed, for orderings that proptest does not need to shrink.
 pub trait RngExt {

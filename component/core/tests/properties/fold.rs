@@ -8,7 +8,7 @@ use dayfly_core::payload::fold::{CounterSum, CutoffProposal, Fold, GcProgress, T
 use dayfly_core::time::Timestamp;
 use proptest::prelude::*;
 
-use crate::wire::{mutate, mutations};
+use crate::properties::wire::{mutate, mutations};
 
 fn entry() -> impl Strategy<Value = Fold> {
     let rank = || prop_oneof![1..300_u64, 1..RANK_END, Just(RANK_END - 1)];

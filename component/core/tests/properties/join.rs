@@ -10,9 +10,9 @@ use dayfly_core::types::operation::Operation;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use crate::contents::{Contents, store_of, whole};
-use crate::execution::{Execution, RngExt};
-use crate::history::any_history;
+use crate::properties::contents::{Contents, store_of, whole};
+use crate::properties::execution::{Execution, RngExt};
+use crate::properties::history::any_history;
 
 proptest! {
     #[test]

@@ -8,7 +8,7 @@ use dayfly_core::cell::DataType;
 use dayfly_core::types::operation::Operation;
 use serde_json::{Value, json};
 
-use crate::history::{KeyedOperation, NUMBERS};
+use crate::properties::history::{KeyedOperation, NUMBERS};
 
 /// The indices of the events that a replica has seen. The set is causally closed.
 pub type SeenEvents = BTreeSet<usize>;

@@ -15,9 +15,9 @@ use dayfly_core::store::{Store, Write};
 use dayfly_core::types::counter;
 use proptest::prelude::*;
 
-use crate::contents::{Contents, store_of};
-use crate::execution::{Execution, NO_LIMIT, RngExt};
-use crate::history::any_history;
+use crate::properties::contents::{Contents, store_of};
+use crate::properties::execution::{Execution, NO_LIMIT, RngExt};
+use crate::properties::history::any_history;
 
 /// Splits a chunk into a packed counter delta, for the writers that `known` has seen, and the
 /// remaining chunk.
@@ -72,7 +72,7 @@ proptest! {
     ) {
         let mut sender = Store::new();
         count(&mut sender, &before);
-        let mut receiver = store_of([&crate::contents::whole(&sender)]);
+        let mut receiver = store_of([&crate::properties::contents::whole(&sender)]);
         let mut rng = Rng::new(after);
         // Let a random subset of the writers increment again. In half of the test cases this
         // happens twice, and the receiver misses the first round.
@@ -87,7 +87,7 @@ proptest! {
         let (packed, rest) = split_packed(&chunk, &receiver);
         let packed = round_trip(&packed);
         prop_assert_eq!(packed.entry_count() + rest.entry_count(), chunk.entry_count());
-        let mut plainly = store_of([&crate::contents::whole(&receiver)]);
+        let mut plainly = store_of([&crate::properties::contents::whole(&receiver)]);
         let mut expected = plainly.join(&chunk);
         let joined = [receiver.join(&rest), receiver.join_packed(&packed).expect("its writers are known")];
         for part in joined {

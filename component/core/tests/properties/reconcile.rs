@@ -9,9 +9,9 @@ use dayfly_core::store::{DotRange, PeerMissing, StateDifference, Store};
 use dayfly_core::types::operation::Operation;
 use proptest::prelude::*;
 
-use crate::contents::{Contents, dots_of, whole};
-use crate::execution::Execution;
-use crate::history::{REPLICAS, any_history};
+use crate::properties::contents::{Contents, dots_of, whole};
+use crate::properties::execution::Execution;
+use crate::properties::history::{REPLICAS, any_history};
 
 /// Returns the dots that `requester` lacks compared to `responder`, doubling the sketch size until
 /// it decodes.

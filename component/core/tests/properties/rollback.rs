@@ -5,9 +5,9 @@ use dayfly_core::store::Write;
 use dayfly_core::types;
 use proptest::prelude::*;
 
-use crate::contents::Contents;
-use crate::execution::{Execution, NO_LIMIT};
-use crate::history::{REPLICAS, any_batch, any_history};
+use crate::properties::contents::Contents;
+use crate::properties::execution::{Execution, NO_LIMIT};
+use crate::properties::history::{REPLICAS, any_batch, any_history};
 
 proptest! {
     /// Dropping a write without committing it leaves the store's contents, state digest and size

@@ -11,9 +11,9 @@ use dayfly_core::payload::Payload;
 use dayfly_core::store::{SAVE_BLOCK, Store};
 use proptest::prelude::*;
 
-use crate::contents::Contents;
-use crate::execution::{Execution, RngExt};
-use crate::history::{HistoryStep, REPLICAS, any_history};
+use crate::properties::contents::Contents;
+use crate::properties::execution::{Execution, RngExt};
+use crate::properties::history::{HistoryStep, REPLICAS, any_history};
 
 /// Simulated checkpoint storage. A checkpoint is split into parts, one per writer and block of
 /// consecutive sequence numbers. Only the newest version of each part is kept.

@@ -8,10 +8,10 @@ use dayfly_core::error::RequestError;
 use proptest::prelude::*;
 use serde_json::Value;
 
-use crate::contents::Contents;
-use crate::execution::Execution;
-use crate::history::{HistoryStep, NUMBERS, REPLICAS, causal_history, causal_history_of};
-use crate::model::{Author, ReferenceModel, SeenEvents};
+use crate::properties::contents::Contents;
+use crate::properties::execution::Execution;
+use crate::properties::history::{HistoryStep, NUMBERS, REPLICAS, causal_history, causal_history_of};
+use crate::properties::model::{Author, ReferenceModel, SeenEvents};
 
 /// Runs a history on both the real stores and the model, and compares their values after each step.
 fn check(history: &[HistoryStep]) -> Result<(), TestCaseError> {

@@ -106,7 +106,7 @@ proptest! {
             (set, model)
         };
         let dots = |set: &DotSet| -> BTreeSet<Dot> {
-            set.iter().flat_map(|(writer, seqs)| crate::contents::dots_of(writer, seqs)).collect()
+            set.iter().flat_map(|(writer, seqs)| crate::properties::contents::dots_of(writer, seqs)).collect()
         };
         let ((mut a, mut model_a), (b, model_b)) = (build(&one), build(&other));
         let dot = Dot { writer: WriterId(dot.0), seq: Seq(dot.1) };

@@ -20,8 +20,8 @@ use dayfly_core::time::Timestamp;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use crate::execution::Execution;
-use crate::history::any_history;
+use crate::properties::execution::Execution;
+use crate::properties::history::any_history;
 
 /// The cluster name with which test frames are encoded.
 pub const CLUSTER: &str = "a-cluster";

@@ -24,7 +24,7 @@ use dayfly_core::store::{Description, DotRange, Store};
 use dayfly_core::types;
 use serde_json::{Map, Value, json};
 
-use crate::vectors::to_hex;
+use crate::wire::vectors::to_hex;
 
 /// The frame kinds, repair request kinds and data types that must each appear in at least one
 /// vector.

@@ -27,8 +27,8 @@ use dayfly_core::types::expiry::TtlSpec;
 use dayfly_core::types::operation::Operation;
 use serde_json::{Value, json};
 
-use crate::render;
-use crate::vectors::to_hex;
+use crate::wire::render;
+use crate::wire::vectors::to_hex;
 
 const CLUSTER: &str = "a-cluster";
 /// Fixed writer ids: two from the same era, and one from the next.

@@ -11,7 +11,7 @@ use dayfly_core::frame::VERSION;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::samples;
+use crate::wire::samples;
 
 /// The file in each directory that lists the SHA-256 of every committed vector, in `sha256sum`
 /// format.

@@ -7,7 +7,7 @@ use dayfly_engine::BrokerError;
 use dayfly_engine::contract::{Frame, Receipt, Route, Verdict};
 use tokio::time::timeout;
 
-use crate::rig::{AmqpTestCluster, AmqpTestPeer, BROKER, QUIET_PERIOD, TIMEOUT, one, rabbitmqctl};
+use crate::amqp::rig::{AmqpTestCluster, AmqpTestPeer, BROKER, QUIET_PERIOD, TIMEOUT, one, rabbitmqctl};
 
 /// A RabbitMQ memory alarm. Dropping it clears the alarm, so a failed test does not leave the
 /// broker blocked.
@@ -28,7 +28,7 @@ impl MemoryAlarm {
 
 impl Drop for MemoryAlarm {
     fn drop(&mut self) {
-        let program = crate::rig::required_env("DAYFLY_TEST_RABBITMQ");
+        let program = crate::amqp::rig::required_env("DAYFLY_TEST_RABBITMQ");
         // `drop` only runs if the test has already failed, so an error here is ignored.
         let _ = std::process::Command::new(program).args(["set_vm_memory_high_watermark", "0.4"]).output();
     }

@@ -5,7 +5,7 @@ use dayfly_engine::broker::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX};
 use dayfly_engine::contract::{Route, Verdict};
 use dayfly_engine::{Broker, BrokerError};
 
-use crate::rig::{AmqpTestCluster, one};
+use crate::amqp::rig::{AmqpTestCluster, one};
 
 const LOG_BYTES: u64 = 64 << 20;
 

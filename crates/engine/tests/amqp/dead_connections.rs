@@ -11,7 +11,7 @@ use dayfly_engine::contract::{Frame, Route, Verdict};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::rig::{AmqpTestCluster, QUIET_PERIOD, TIMEOUT, one, url};
+use crate::amqp::rig::{AmqpTestCluster, QUIET_PERIOD, TIMEOUT, one, url};
 
 /// When a message with this body passes through a connection, the proxy stops forwarding that
 /// connection's data in the direction in which the message was travelling.

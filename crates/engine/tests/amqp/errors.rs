@@ -8,7 +8,9 @@ use dayfly_engine::contract::{Route, Verdict};
 use dayfly_engine::{AmqpBroker, Attachment, Broker, BrokerError};
 use tokio::net::TcpListener;
 
-use crate::rig::{AmqpTestCluster, AmqpTestPeer, BROKER, RETENTION_MS, cluster_name, rabbitmqctl, required_env, url};
+use crate::amqp::rig::{
+    AmqpTestCluster, AmqpTestPeer, BROKER, RETENTION_MS, cluster_name, rabbitmqctl, required_env, url,
+};
 
 /// Checks that attaching and inspecting both fail without leaking the password, and passes each
 /// error to `check`.

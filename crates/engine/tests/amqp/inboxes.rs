@@ -7,7 +7,7 @@ use dayfly_engine::BrokerError;
 use dayfly_engine::contract::{Route, Verdict};
 use tokio::time::sleep;
 
-use crate::rig::{AmqpTestCluster, TIMEOUT, one};
+use crate::amqp::rig::{AmqpTestCluster, TIMEOUT, one};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
@@ -117,12 +117,13 @@ async fn later_connection_takes_over_inbox() {
     let takeover = tokio::spawn({
         let other = dayfly_engine::AmqpBroker::new(cluster.config.clone()).expect("the configuration is valid");
         async move {
-            let attachment = dayfly_engine::Attachment { name: "b".to_owned(), retention_ms: crate::rig::RETENTION_MS };
+            let attachment =
+                dayfly_engine::Attachment { name: "b".to_owned(), retention_ms: crate::amqp::rig::RETENTION_MS };
             dayfly_engine::Broker::attach(&other, attachment).await
         }
     });
     assert_eq!(earlier.broken().await, BrokerError::TakenOver);
-    let mut later = crate::rig::AmqpTestPeer::new(takeover.await.expect("it ends").expect("it attaches"));
+    let mut later = crate::amqp::rig::AmqpTestPeer::new(takeover.await.expect("it ends").expect("it attaches"));
     assert_eq!(later.bodies(1).await, [b"held"]);
     assert_eq!(a.publish(one("b"), b"for the later").await, Verdict::Confirmed);
     assert_eq!(later.bodies(1).await, [b"for the later"]);

@@ -9,7 +9,7 @@ use lapin::types::{AMQPValue, FieldTable};
 use lapin::uri::AMQPUri;
 use lapin::{Connection, ConnectionProperties};
 
-use crate::rig::{AmqpTestCluster, rabbitmqctl, url};
+use crate::amqp::rig::{AmqpTestCluster, rabbitmqctl, url};
 
 /// A realistic expiry time for unused inboxes. It differs from the value that `dayfly doctor`
 /// assumes.

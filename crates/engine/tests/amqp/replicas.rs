@@ -7,8 +7,8 @@ use dayfly_engine::amqp::{self, AmqpConfig};
 use dayfly_engine::contract::{Config, Request, Response};
 use dayfly_engine::{AmqpBroker, Broker, Limits, Replica, ReplicaOptions, Runtime, SystemWorld};
 
+use crate::amqp::rig::{BROKER, TIMEOUT, cluster_name, rabbitmqctl, url};
 use crate::guest;
-use crate::rig::{BROKER, TIMEOUT, cluster_name, rabbitmqctl, url};
 
 const VISITS: &str = "/v1/data/pncounter/visits";
 

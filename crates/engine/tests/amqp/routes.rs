@@ -5,7 +5,7 @@ use dayfly_engine::Source;
 use dayfly_engine::contract::{Route, Verdict};
 use dayfly_test_support::poll::eventually;
 
-use crate::rig::{AmqpTestCluster, one, sources};
+use crate::amqp::rig::{AmqpTestCluster, one, sources};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]

@@ -1,9 +1,6 @@
 //! WebAssembly components for the engine tests: the real replica, a guest that misbehaves
 //! (`hostile.wat`), and a guest that counts replayed broker log messages (`scribe.wat`).
 
-// Each test binary uses only some of these helpers.
-#![allow(dead_code)]
-
 use std::path::Path;
 
 use dayfly_engine::contract::Config;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use dayfly_engine::{CheckpointStore, Confirm, Ended, Faults, Lease, MemoryStore, Phase, Replica};
 use dayfly_test_support::poll::eventually;
 
-use crate::faulty_broker::{
+use crate::outages::faulty_broker::{
     BrokerFaultSwitches, OutageCluster, TIMEOUT, VISITS, call, increment, request, text, wait_for_body, wait_for_report,
 };
 

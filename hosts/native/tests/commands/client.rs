@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::binary::{program, run};
-use crate::cluster::{MockCluster, MockFault};
+use crate::commands::binary::{program, run};
+use crate::commands::cluster::{MockCluster, MockFault};
 
 #[test]
 fn update_get_and_delete_round_trip() {
@@ -191,7 +191,7 @@ fn closed_stdout_is_not_an_error() {
     }
     let mut child = program(&cluster.url(), &["keys", "--all"]).spawn().expect("the program can be started");
     drop(child.stdout.take());
-    let output = crate::binary::wait_for_exit(child);
+    let output = crate::commands::binary::wait_for_exit(child);
     assert_eq!((output.code, output.stderr.as_str()), (0, ""));
 }
 
@@ -276,7 +276,7 @@ fn interrupted_export_leaves_no_file() {
     for name in ["TERM", "KILL"] {
         let mut export = program(&url, &["export", "--output", "backup"]).current_dir(&directory).spawn().unwrap();
         let _request = listener.accept().unwrap();
-        crate::binary::signal(export.id(), name);
+        crate::commands::binary::signal(export.id(), name);
         assert!(!export.wait().unwrap().success());
         assert_eq!(directory.path().read_dir().unwrap().count(), 0, "{name}");
     }

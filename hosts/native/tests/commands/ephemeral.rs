@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::binary::{TemporaryFile, program, run, signal, wait_for_exit};
+use crate::commands::binary::{TemporaryFile, program, run, signal, wait_for_exit};
 
 /// Number of operations in the generated input file.
 const OPERATIONS: u64 = 20_000;

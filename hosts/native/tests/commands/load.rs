@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use dayfly_test_support::poll::wait_for;
 use serde_json::{Value, json};
 
-use crate::binary::{TemporaryFile, program, run, run_with_input, signal, wait_for_exit};
-use crate::cluster::{MockCluster, MockFault, MockRequest};
+use crate::commands::binary::{TemporaryFile, program, run, run_with_input, signal, wait_for_exit};
+use crate::commands::cluster::{MockCluster, MockFault, MockRequest};
 
 /// Returns `count` input lines that each increment the counter `n` by one.
 fn increments(count: usize) -> String {

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::binary::{CommandOutcome, TemporaryFile, program, run, run_with_input, signal, wait_for_exit};
-use crate::cluster::{MockCluster, MockFault};
+use crate::commands::binary::{CommandOutcome, TemporaryFile, program, run, run_with_input, signal, wait_for_exit};
+use crate::commands::cluster::{MockCluster, MockFault};
 
 /// Returns `count` input lines that each increment the counter `n` by one.
 fn increments(count: usize) -> String {

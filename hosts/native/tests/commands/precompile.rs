@@ -7,7 +7,7 @@ use std::path::Path;
 use dayfly_engine::artefact::{Artefact, CODE_FILE};
 use dayfly_engine::{Limits, Runtime, SystemWorld, default_config};
 
-use crate::binary::run;
+use crate::commands::binary::run;
 
 /// The command creates the output directory, its output is reproducible, and another process can
 /// run the artifact.

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use crate::{file, report, stdout_of};
+use crate::experiment::{file, report, stdout_of};
 
 /// Target number of impressions per advertisement: 15 for each of the nine replicas.
 const WANTED: u64 = 135;
@@ -22,6 +22,7 @@ fn shown(report: &Value) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn triggers_withdraw_every_advertisement_at_its_bound() {
     let report = run_with_fast_clients("advertisement-lasp");
     let shown = shown(&report);
@@ -35,6 +36,7 @@ fn triggers_withdraw_every_advertisement_at_its_bound() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn bounded_counters_show_exact_number_of_impressions() {
     let report = run_with_fast_clients("advertisement-bounded");
     assert_eq!(shown(&report), [WANTED; 10]);

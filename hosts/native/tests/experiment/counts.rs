@@ -2,13 +2,13 @@
 //! `tests/experiment/counts.toml`. The counts depend only on the scenario, the seed and the
 //! component, so any change to the replication traffic shows up as an exact difference.
 //!
-//! To update the snapshot, run `DAYFLY_BLESS=1 cargo test --release -p dayfly --test experiment
-//! counts`.
+//! To update the snapshot, run `DAYFLY_BLESS=1 cargo test --release -p dayfly experiment::counts
+//! -- --ignored`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::report;
+use crate::experiment::report;
 
 /// Each run's name in the snapshot and its arguments to `dayfly experiment run`.
 const RUNS: &[(&str, &[&str])] = &[
@@ -55,6 +55,7 @@ fn assert_overlay_budgets(counts: &BTreeMap<String, u64>) {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn counts_match_snapshot() {
     let mut counts = BTreeMap::new();
     for (name, args) in RUNS {

@@ -27,6 +27,7 @@ fn figure(run: &Value, hour: &str, name: &str) -> f64 {
 /// Exact counter values need no assertion here, because the experiment fails if a counter differs
 /// from the number of acknowledged increments.
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn sizes_level_off_with_folding_and_grow_without() {
     let plot = file("month.svg", "");
     let report = report(&["month", "--seconds", "86400", "--svg", &plot]);
@@ -43,6 +44,7 @@ fn sizes_level_off_with_folding_and_grow_without() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn graceful_shutdowns_leave_fewer_writers() {
     let text = stdout_of(&["show", "month"]).replace("orderly = false", "orderly = true");
     let report = report(&[&file("orderly.toml", &text), "--seconds", "21600"]);
@@ -53,6 +55,7 @@ fn graceful_shutdowns_leave_fewer_writers() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn month_is_listed_and_rejects_invalid_options() {
     assert!(stdout_of(&["list"]).contains("\nmonth "));
     for (args, reason) in [

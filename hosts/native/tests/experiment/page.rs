@@ -7,7 +7,7 @@ use std::fs;
 use quick_xml::Reader;
 use quick_xml::events::{BytesStart, Event};
 
-use crate::{file, run_experiment, stdout_of};
+use crate::experiment::{file, run_experiment, stdout_of};
 
 /// HTML and SVG elements that can load a resource or run code.
 const ACTIVE: &[&str] = &[
@@ -108,6 +108,7 @@ fn page_of_run(name: &str, args: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn html_report_is_self_contained_and_deterministic() {
     let run =
         |name, seed, threads| page_of_run(name, &["gset", "--seconds", "8", "--seed", seed, "--threads", threads]);
@@ -147,6 +148,7 @@ fn html_report_is_self_contained_and_deterministic() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn cluster_sizes_are_plotted_with_published_results() {
     let reports = ["5", "9", "17"].map(|replicas| {
         let path = file(&format!("advertisement-{replicas}.json"), "");
@@ -174,6 +176,7 @@ fn cluster_sizes_are_plotted_with_published_results() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn invalid_report_is_rejected() {
     let (page, none) = (file("none.html", ""), file("none.json", r#"{ "schema": 99 }"#));
     let output = run_experiment(&["report", &none, "--html", &page]);
@@ -187,6 +190,7 @@ fn invalid_report_is_rejected() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn scenario_text_is_escaped() {
     let scenario = "title = '<script>1</script>'\nabout = '</p><img src=\"x\"/>'\nseconds = 2\n\
         [[places]]\nregion = 'eu'\nreplicas = 2\n\

@@ -1,5 +1,5 @@
 //! Checks that headless Chromium renders an experiment's HTML report in the light and dark colour
-//! schemes. The tests are skipped if no browser is installed.
+//! schemes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use libtest_mimic::{Arguments, Completion, Failed, Trial};
+use anyhow::{Context, Result, bail, ensure};
 
 /// Executable names of Chromium and Chrome, in order of preference.
 const BROWSERS: &[&str] = &["chromium", "chromium-browser", "google-chrome", "google-chrome-stable", "chrome"];
@@ -17,18 +17,11 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 /// colour well, so a much larger file shows that something was drawn.
 const MIN_SIZE_RATIO: u64 = 10;
 
-fn main() -> std::process::ExitCode {
-    let trials = ["light", "dark"].map(|scheme| {
-        Trial::ignorable_test(format!("browser_renders_report_in_{scheme}_scheme"), move || {
-            let Some(browser) = browser() else {
-                let reason = format!("none of these is installed: {}", BROWSERS.join(", "));
-                return Ok(Completion::ignored_with(reason));
-            };
-            check_rendering(&browser, scheme)?;
-            Ok(Completion::Completed)
-        })
-    });
-    libtest_mimic::run(&Arguments::from_args(), trials.into()).exit_code()
+#[test]
+#[ignore = "slow: cargo xtask test --all"]
+fn browser_renders_report_in_both_schemes() -> Result<()> {
+    let browser = browser().with_context(|| format!("none of these is installed: {}", BROWSERS.join(", ")))?;
+    ["light", "dark"].into_iter().try_for_each(|scheme| check_rendering(&browser, scheme))
 }
 
 /// Returns the first of `BROWSERS` that is found in `PATH`.
@@ -38,7 +31,7 @@ fn browser() -> Option<PathBuf> {
     BROWSERS.iter().find_map(found)
 }
 
-fn check_rendering(browser: &Path, scheme: &str) -> Result<(), Failed> {
+fn check_rendering(browser: &Path, scheme: &str) -> Result<()> {
     let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("screenshot-{scheme}"));
     fs::create_dir_all(&directory)?;
     let (page, empty) = (directory.join("page.html"), directory.join("empty.html"));
@@ -47,21 +40,19 @@ fn check_rendering(browser: &Path, scheme: &str) -> Result<(), Failed> {
         .arg(&page))?;
     // As a baseline, use the same page with an empty body.
     let html = fs::read_to_string(&page)?;
-    let head = html.split_once("<body>").ok_or("a page has a body")?.0;
+    let head = html.split_once("<body>").context("a page has a body")?.0;
     fs::write(&empty, format!("{head}<body></body></html>"))?;
     let (full, blank) = (screenshot(browser, &page, scheme)?, screenshot(browser, &empty, scheme)?);
-    if full < MIN_SIZE_RATIO * blank {
-        return Err(format!(
-            "its picture has {full} bytes, that of an empty page {blank}: see {}",
-            directory.display()
-        )
-        .into());
-    }
+    ensure!(
+        full >= MIN_SIZE_RATIO * blank,
+        "its picture has {full} bytes, that of an empty page {blank}: see {}",
+        directory.display()
+    );
     Ok(())
 }
 
 /// Takes a PNG screenshot of `page` and returns its size in bytes.
-fn screenshot(browser: &Path, page: &Path, scheme: &str) -> Result<u64, Failed> {
+fn screenshot(browser: &Path, page: &Path, scheme: &str) -> Result<u64> {
     let picture = page.with_extension("png");
     // Remove the screenshot of an earlier run, if there is one.
     let _ = fs::remove_file(&picture);
@@ -76,24 +67,23 @@ fn screenshot(browser: &Path, page: &Path, scheme: &str) -> Result<u64, Failed> 
         .arg("--window-size=1400,2600")
         .arg(format!("--screenshot={}", picture.display()))
         .arg(format!("file://{}", page.display())))?;
-    let bytes = fs::read(&picture).map_err(|error| format!("{}: {error}", picture.display()))?;
-    if !bytes.starts_with(b"\x89PNG\r\n\x1a\n") {
-        return Err(format!("{} is not a PNG", picture.display()).into());
-    }
+    let bytes = fs::read(&picture).with_context(|| picture.display().to_string())?;
+    ensure!(bytes.starts_with(b"\x89PNG\r\n\x1a\n"), "{} is not a PNG", picture.display());
     Ok(bytes.len() as u64)
 }
 
 /// Runs `command`, and returns an error if it fails or exceeds `TIMEOUT`.
-fn run(command: &mut Command) -> Result<(), Failed> {
+fn run(command: &mut Command) -> Result<()> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     let began = Instant::now();
     while began.elapsed() < TIMEOUT {
         if let Some(status) = child.try_wait()? {
-            return if status.success() { Ok(()) } else { Err(format!("{command:?}: {status}").into()) };
+            ensure!(status.success(), "{command:?}: {status}");
+            return Ok(());
         }
         sleep(Duration::from_millis(50));
     }
     child.kill()?;
     child.wait()?;
-    Err(format!("{command:?} took longer than {TIMEOUT:?}").into())
+    bail!("{command:?} took longer than {TIMEOUT:?}")
 }

@@ -1,7 +1,7 @@
 //! Tests bootstrap over connections so slow that transferring one part of the database exceeds the
 //! default request timeout.
 
-use crate::{file, report};
+use crate::experiment::{file, report};
 
 const SCENARIO: &str = r#"
 title = "Slow connections"
@@ -24,6 +24,7 @@ does.fill = { entries = 50000, bytes = 64, batch = 400 }
 "#;
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn slow_bootstrap_completes_with_few_retransmissions() {
     let report = report(&[&file("slow.toml", SCENARIO)]);
     let figure = |name: &str| report["figures"][name].as_f64().unwrap_or_else(|| panic!("{name} is missing"));

@@ -7,7 +7,7 @@ use std::process::Output;
 
 use serde_json::Value;
 
-use crate::{file, run_experiment};
+use crate::experiment::{file, run_experiment};
 
 const LIST: &str = r#"
 [[tables]]
@@ -71,6 +71,7 @@ fn row<'a>(document: &'a str, begin: &str) -> &'a str {
 /// `crates/experiments/results.md` must have exactly the rows that `tables.toml` lists. Values that
 /// need no run, such as published figures, must be up to date.
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn results_document_matches_table_list() {
     let path = root().join("crates/experiments/results.md");
     let text = fs::read_to_string(&path).expect("it is there");
@@ -88,6 +89,7 @@ fn results_document_matches_table_list() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn only_runs_without_report_are_executed() {
     let (list, document) = (file("tables.toml", LIST), file("tables.md", DOCUMENT));
     let reports = empty_directory("reports");
@@ -150,6 +152,7 @@ fn only_runs_without_report_are_executed() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn mismatched_list_and_document_are_rejected() {
     let list = file("tables-refused.toml", LIST);
     let document = file("tables-refused.md", &DOCUMENT.replace("The end of sizes", "The end"));

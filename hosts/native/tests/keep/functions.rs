@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::invoke_api::{InvokeApi, MockFunctionBehaviour};
-use crate::process::{KeeperProcess, program};
+use crate::keep::invoke_api::{InvokeApi, MockFunctionBehaviour};
+use crate::keep::process::{KeeperProcess, program};
 
 const TARGET: &str = "lambda:f@eu-west-1";
 const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "AKIDTEST"), ("AWS_SECRET_ACCESS_KEY", "secret")];

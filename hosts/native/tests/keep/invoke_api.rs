@@ -12,7 +12,7 @@ use axum::response::IntoResponse;
 use axum::routing::post;
 use serde_json::{Value, json};
 
-use crate::server::LoopbackServer;
+use crate::keep::server::LoopbackServer;
 
 /// How the mock function responds to an invocation.
 #[derive(Clone, Debug)]

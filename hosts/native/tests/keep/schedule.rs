@@ -1,6 +1,6 @@
 //! Tests the exact output of `dayfly keep --dry-run`, since users plan their costs with it.
 
-use crate::process::program;
+use crate::keep::process::program;
 
 fn dry_run(args: &[&str]) -> String {
     let output = program(args).arg("--dry-run").output().expect("the program runs");

@@ -15,8 +15,8 @@ use axum::extract::{RawQuery, State};
 use axum::routing::get;
 use serde_json::{Value, json};
 
-use crate::process::{KeeperProcess, TIMEOUT, program};
-use crate::server::LoopbackServer;
+use crate::keep::process::{KeeperProcess, TIMEOUT, program};
+use crate::keep::server::LoopbackServer;
 
 /// A running `dayfly up` process, which is killed on drop.
 struct KeepTargetProcess {

@@ -5,8 +5,8 @@ use std::process::Command;
 use dayfly_test_support::poll::wait_for;
 use serde_json::json;
 
-use crate::process::{fresh_cluster, run};
-use crate::{Cleanup, VISITS, node};
+use crate::node::process::{fresh_cluster, run};
+use crate::node::{Cleanup, VISITS, node};
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]

@@ -1,7 +1,7 @@
 //! Tests that `dayfly node` logs a notice at startup if it does not persist its data.
 
-use crate::Cleanup;
-use crate::process::{ServingProcess, broker, fresh_cluster};
+use crate::node::Cleanup;
+use crate::node::process::{ServingProcess, broker, fresh_cluster};
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]

@@ -9,8 +9,8 @@ use dayfly_test_support::poll::wait_for;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::cluster::UpTestCluster;
-use crate::{VISITS, increment};
+use crate::up::cluster::UpTestCluster;
+use crate::up::{VISITS, increment};
 
 /// Starts a cluster that never saves periodically.
 fn start(data: &Path, args: &[&str]) -> UpTestCluster {

@@ -72,7 +72,7 @@ fn run_page(page: &Path, examples: &[Example]) {
     let binaries = Path::new(env!("CARGO_BIN_EXE_dayfly")).parent().expect("the binary has a directory");
     let path = format!("{}:{}", binaries.display(), env::var("PATH").expect("PATH is set"));
     for Example { command, output } in examples {
-        let command = command.replace("127.0.0.1:8080", &address).replace("target/release/dayfly", "dayfly");
+        let command = command.replace("127.0.0.1:8080", &address).replace("target/debug/dayfly", "dayfly");
         let expected = output.join("\n").replace("127.0.0.1:8080", &address);
         let expected: Vec<&str> = expected.trim_end().lines().map(str::trim_end).collect();
         let deadline = Instant::now() + CONVERGENCE_TIMEOUT;

@@ -5,7 +5,7 @@ use std::fs;
 use dayfly_test_support::ScratchPath;
 use serde_json::{Value, json};
 
-use crate::cluster::UpTestCluster;
+use crate::up::cluster::UpTestCluster;
 
 const PAST: u64 = 1_600_000_000_000;
 

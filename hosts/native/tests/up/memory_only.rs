@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::cluster::UpTestCluster;
+use crate::up::cluster::UpTestCluster;
 
 #[test]
 fn the_startup_message_says_when_data_is_in_memory_only() {

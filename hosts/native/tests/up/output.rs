@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::cluster::UpTestCluster;
+use crate::up::cluster::UpTestCluster;
 
 #[test]
 fn an_idle_cluster_repeats_its_status_only_as_json() {
@@ -31,7 +31,7 @@ fn an_idle_cluster_repeats_its_status_only_as_json() {
 #[test]
 fn errors_are_json_with_the_json_flag() {
     let cluster = UpTestCluster::start(&["--replicas", "1"]);
-    assert_eq!(crate::increment(&cluster).status, 200);
+    assert_eq!(crate::up::increment(&cluster).status, 200);
     for (command, exit_code, code, status, part) in [
         ("get gcounter visits --json", 4, "no_such_key", Some(404), "exists as pncounter"),
         ("view get top --json", 4, "no_such_view", Some(404), "does not exist"),

@@ -11,7 +11,7 @@ use dayfly_tests::function::{FunctionCode, SimulatedFunction};
 use serde_json::json;
 
 use super::{read, read_fresh};
-use crate::{VISITS, expect, increment_times};
+use crate::bucket::{VISITS, expect, increment_times};
 
 /// Longer than the default staleness bound.
 const STALE: Duration = Duration::from_millis(1_100);

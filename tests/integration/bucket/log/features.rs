@@ -15,7 +15,7 @@ use dayfly_tests::sample;
 use serde_json::{Value, json};
 
 use super::{read, read_fresh};
-use crate::{VISITS, expect, expect_startup_failure, increment_times};
+use crate::bucket::{VISITS, expect, expect_startup_failure, increment_times};
 
 fn dayfly(arguments: &[&str]) -> Result<String> {
     let output = Command::new(program_file()?).args(arguments).output()?;

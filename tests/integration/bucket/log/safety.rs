@@ -15,8 +15,8 @@ use dayfly_tests::s3_proxy::S3Fault;
 use serde_json::json;
 
 use super::{read, read_fresh};
-use crate::garage::Garage;
-use crate::{VISITS, expect, expect_startup_failure, increment, increment_times};
+use crate::bucket::garage::Garage;
+use crate::bucket::{VISITS, expect, expect_startup_failure, increment, increment_times};
 
 fn expect_doctor(program: &mut Command, is_healthy: bool, text: &str) -> Result<()> {
     let output = program.arg("doctor").output()?;

@@ -12,7 +12,7 @@ use dayfly_core::time::Timestamp;
 use dayfly_crypto::{AccessClaims, TokenKeys};
 use serde_json::{Value, json};
 
-use crate::cluster::{StoreHarness, config, json_of, request};
+use crate::store::cluster::{StoreHarness, config, json_of, request};
 
 const SEEDS: u64 = 16;
 const REQUESTS_PER_ROUTE: usize = 20;

@@ -7,7 +7,7 @@ mod round_trip;
 use dayfly_core::http::{Request, Response};
 use serde_json::{Value, json};
 
-use crate::cluster::{StoreHarness, config, json_of, request};
+use crate::store::cluster::{StoreHarness, config, json_of, request};
 
 impl StoreHarness {
     fn of_two() -> Self {

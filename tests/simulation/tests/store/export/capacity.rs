@@ -3,7 +3,7 @@
 use dayfly_core::config::Config;
 use serde_json::{Value, json};
 
-use crate::cluster::{StoreHarness, config, json_of};
+use crate::store::cluster::{StoreHarness, config, json_of};
 
 fn small_cluster() -> StoreHarness {
     StoreHarness::new(2, &Config { store_bytes: 1 << 20, ..config() })

@@ -3,7 +3,7 @@
 use dayfly_core::config::Config;
 use serde_json::{Value, json};
 
-use crate::cluster::{StoreHarness, config, json_of, request};
+use crate::store::cluster::{StoreHarness, config, json_of, request};
 
 #[test]
 fn large_values_span_pages_and_batches() {

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use serde_json::json;
 
-use crate::cluster::StoreHarness;
+use crate::store::cluster::StoreHarness;
 
 const NAMES: [&str; 3] = [r#""a""#, r#""a/\n\"é😀""#, r#""\u0000views""#];
 const NUMBERS: [&str; 5] = ["1", "1.0", "1e2", "1.00000000000000000001", "-123456789012345678901234567890"];

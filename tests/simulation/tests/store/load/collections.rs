@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::{StoreHarness, config, request};
+use crate::store::cluster::{StoreHarness, config, request};
 
 fn name(number: usize) -> String {
     format!("{number:04}{}", "x".repeat(1_000))

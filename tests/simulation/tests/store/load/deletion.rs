@@ -3,7 +3,7 @@
 use dayfly_core::config::{Config, FRAME_SLACK_BYTES};
 use serde_json::{Value, json};
 
-use crate::cluster::{StoreHarness, config, json_of, request};
+use crate::store::cluster::{StoreHarness, config, json_of, request};
 
 const FRAME_BYTES: u32 = 4_096;
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::{StoreHarness, config};
+use crate::store::cluster::{StoreHarness, config};
 
 const KEYS: usize = 5_000;
 

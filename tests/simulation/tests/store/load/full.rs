@@ -3,7 +3,7 @@
 use dayfly_core::config::Config;
 use serde_json::{Value, json};
 
-use crate::cluster::{StoreHarness, config, json_of, request};
+use crate::store::cluster::{StoreHarness, config, json_of, request};
 
 const STORE_BYTES: u64 = 1 << 20;
 

@@ -5,7 +5,7 @@ use dayfly_common::Rng;
 use dayfly_core::config::{Config, KeyLimits};
 use serde_json::json;
 
-use crate::cluster::{StoreHarness, config, json_of, request};
+use crate::store::cluster::{StoreHarness, config, json_of, request};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 

@@ -3,7 +3,7 @@
 use dayfly_core::payload::tombstone;
 use serde_json::{Map, Value, json};
 
-use crate::cluster::{StoreHarness, config, json_of, request};
+use crate::store::cluster::{StoreHarness, config, json_of, request};
 
 const ITEMS: usize = 15_000;
 /// The most entries that may disappear in one virtual millisecond, which can hold several calls.

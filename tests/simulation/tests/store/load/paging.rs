@@ -3,7 +3,7 @@
 use dayfly_core::http::Response;
 use serde_json::{Value, json};
 
-use crate::cluster::{StoreHarness, config, json_of, request};
+use crate::store::cluster::{StoreHarness, config, json_of, request};
 
 const LIMIT: usize = 4 << 20;
 

@@ -4,7 +4,7 @@
 use dayfly_core::triggers::url::TriggerHosts;
 use serde_json::{Value, json};
 
-use crate::cluster::{StoreHarness, config};
+use crate::store::cluster::{StoreHarness, config};
 
 fn define(cluster: &mut StoreHarness, name: &str, when: Value, (kind, action): (&str, Value)) {
     cluster.ok("PUT", &format!("/v1/triggers/{name}"), &json!({"when": when, kind: action}));

@@ -3,7 +3,7 @@
 use dayfly_core::config::Config;
 use serde_json::{Value, json};
 
-use crate::cluster::{StoreHarness, config, json_of, request};
+use crate::store::cluster::{StoreHarness, config, json_of, request};
 
 /// Returns a cluster with a small key and a large key. Converting the large key's value to JSON
 /// would exceed the memory limit for views.

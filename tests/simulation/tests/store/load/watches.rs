@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::{StoreHarness, config, request};
+use crate::store::cluster::{StoreHarness, config, request};
 
 fn changed(cluster: &mut StoreHarness) -> Vec<u64> {
     cluster.call(1, |replica, turn| replica.changed(turn))

@@ -7,8 +7,6 @@ mod alarms;
 mod broker_log;
 mod dead_connections;
 mod errors;
-#[path = "../guest/mod.rs"]
-mod guest;
 mod inboxes;
 mod nodes;
 mod quorum;

@@ -78,8 +78,7 @@ fn jwks_is_fetched_with_a_private_certificate_authority_and_without_a_proxy() {
     let create = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=id -keyout key.pem -out ca.pem \
         -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
     assert!(openssl(create).status().unwrap().success());
-    std::fs::write(directory.path().join("jwks"), include_str!("../../../../tests/fixtures/provider/jwks.json"))
-        .unwrap();
+    std::fs::write(directory.path().join("jwks"), include_str!("../../../tests/fixtures/provider/jwks.json")).unwrap();
     let mut server = openssl("s_server -WWW -accept 127.0.0.1:0 -cert ca.pem -key key.pem").spawn().unwrap();
     let mut lines = BufReader::new(server.stdout.take().unwrap()).lines().map(Result::unwrap);
     let url = lines.find_map(|line| Some(format!("https://{}/jwks", line.strip_prefix("ACCEPT ")?))).unwrap();

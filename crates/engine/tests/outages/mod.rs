@@ -2,8 +2,6 @@
 //! when the replica that merges and rebroadcasts deltas fails.
 
 mod faulty_broker;
-#[path = "../guest/mod.rs"]
-mod guest;
 mod shutdown;
 
 use std::sync::Arc;
@@ -20,6 +18,8 @@ use dayfly_test_support::poll::eventually;
 use faulty_broker::{
     BrokerFaultSwitches, OutageCluster, TIMEOUT, VISITS, call, frame, increment, text, wait_for_body, wait_for_report,
 };
+
+use crate::guest;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_keeps_serving_during_broker_outage() {

@@ -19,8 +19,8 @@ use dayfly_core::intervals::DotSet;
 use dayfly_core::store::Store;
 use serde_json::Value;
 
-use crate::render::KINDS;
-use crate::vectors::{GoldenVector, VectorDirectory, from_hex};
+use crate::wire::render::KINDS;
+use crate::wire::vectors::{GoldenVector, VectorDirectory, from_hex};
 
 /// The wire versions that this build can decode. It must reject frames of any other version, so it
 /// cannot share a cluster with replicas that send them. The changelog must mention any such

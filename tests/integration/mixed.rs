@@ -1,6 +1,5 @@
 //! A short soak test of one cluster with replicas of every host, under load and with faults in the
-//! replicas and the broker. It is a separate binary, so that its broker outages affect no other
-//! test.
+//! replicas and the broker.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;

@@ -5,6 +5,7 @@ mod advertisements;
 mod counts;
 mod month;
 mod page;
+mod screenshot;
 mod slow;
 mod tables;
 
@@ -116,6 +117,7 @@ fn assert_scenario_rejected(text: &str, parts: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn run_is_deterministic_for_any_thread_count() {
     let path = file("stormy.toml", FAULTY_SCENARIO);
     let mut reports = ["1", "2", "5"].map(|threads| report(&[&path, "--threads", threads]));
@@ -131,6 +133,7 @@ fn run_is_deterministic_for_any_thread_count() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn faulty_run_accounts_for_all_messages_and_converges() {
     let report = report(&[&file("calming.toml", FAULTY_SCENARIO)]);
     assert_eq!(report["copies"]["accounted"], true, "{}", report["broker"]);
@@ -154,6 +157,7 @@ fn faulty_run_accounts_for_all_messages_and_converges() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn fault_free_run_delivers_every_write() {
     let scenario = r#"
         title = "Calm"
@@ -186,6 +190,7 @@ fn fault_free_run_delivers_every_write() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn overlay_run_is_compared_with_published_results() {
     let run = |threads| {
         let mut report = report(&["gset", "--overlay", "mesh", "--seconds", "10", "--threads", threads]);
@@ -220,6 +225,7 @@ fn overlay_run_is_compared_with_published_results() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn scenario_errors_name_the_field() {
     assert_scenario_rejected(&format!("{FAULTY_SCENARIO}\nfollow = 1"), &["unknown field `follow`", "refused.toml"]);
     assert_scenario_rejected(&FAULTY_SCENARIO.replace("loss = 0.02", "loss = 2"), &["broker.loss is 2", "from 0 to 1"]);
@@ -238,6 +244,7 @@ fn scenario_errors_name_the_field() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn scenarios_are_listed_and_shown_and_reports_compared() {
     let list = stdout_of(&["list"]);
     assert!(list.lines().count() >= 10 && list.contains("gset") && list.contains("retwis"), "{list}");
@@ -256,6 +263,7 @@ fn scenarios_are_listed_and_shown_and_reports_compared() {
 
 #[cfg(unix)]
 #[test]
+#[ignore = "slow: cargo xtask test --all"]
 fn interrupted_run_writes_partial_report() {
     let path = file("interrupted.json", "");
     let mut child =

@@ -1,5 +1,4 @@
-//! Tests a broker restart while a Spin application is running. It is a separate binary, so that the
-//! outage affects no other test.
+//! Tests a broker restart while a Spin application is running.
 
 use std::thread;
 use std::time::Duration;

@@ -1,4 +1,8 @@
-//! The build that all test commands share: the whole workspace, in the dev profile.
+//! The build that `up` and all test commands share. It uses the dev profile, in which little is
+//! optimised.
+//!
+//! Cargo unifies features across the selected packages, and a change of features can rebuild
+//! wasmtime. There are therefore only two selections: [`native`] and [`cargo`].
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -7,15 +11,39 @@ use anyhow::Result;
 
 use crate::command;
 use crate::component::{self, BuiltComponent};
+use crate::toolchain::{self, Toolchain};
 use crate::workspace::Workspace;
 
 /// The changes to the dev profile that make a full build fastest and its code fast enough for the
-/// simulation. Plain `cargo test` stays incremental.
-pub const ONE_OFF_SETTINGS: [(&str, &str); 3] =
+/// simulation. Plain `cargo test` stays incremental, and shares only the dependencies.
+const ONE_OFF_SETTINGS: [(&str, &str); 3] =
     [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "false"), ("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1")];
 
 /// There are no examples, but like `--tests`, this flag enables the features of dev-dependencies.
-const WITH_TEST_FEATURES: &str = "--examples";
+pub const WITH_TEST_FEATURES: &str = "--examples";
+
+/// The feature of `dayfly-tests` that adds the emulators and the tests that need them.
+pub const ALL_HOSTS: &str = "all-hosts";
+
+/// The packages that neither the `dayfly` binary nor its tests need.
+const NOT_NATIVE: [&str; 8] = [
+    "dayfly-benches",
+    "dayfly-lambda",
+    "dayfly-replica",
+    "dayfly-runtime",
+    "dayfly-runtime-component",
+    "dayfly-spin",
+    "dayfly-spin-emulator",
+    "xtask",
+];
+
+/// Returns a cargo command for the `dayfly` binary and its tests. It embeds the quick component.
+pub fn native(workspace: &Workspace, toolchain: &Toolchain, subcommand: &str) -> Command {
+    let mut cargo = in_workspace(workspace, subcommand);
+    cargo.args(NOT_NATIVE.iter().flat_map(|package| ["--exclude", package]));
+    cargo.env(toolchain::VARIABLE, toolchain.name());
+    cargo
+}
 
 /// Returns a cargo command that selects every package, and embeds `component`.
 pub fn cargo(workspace: &Workspace, component: &BuiltComponent, subcommand: &str) -> Command {
@@ -24,12 +52,16 @@ pub fn cargo(workspace: &Workspace, component: &BuiltComponent, subcommand: &str
     cargo
 }
 
-/// The selection of packages is always the same, because cargo unifies features across them. A
-/// different selection could rebuild wasmtime, which takes minutes.
 fn without_component(workspace: &Workspace, subcommand: &str) -> Command {
+    let mut cargo = in_workspace(workspace, subcommand);
+    cargo.args(["--features", &format!("dayfly-tests/{ALL_HOSTS}")]);
+    cargo
+}
+
+fn in_workspace(workspace: &Workspace, subcommand: &str) -> Command {
     let mut cargo = workspace.cargo();
     cargo.args([subcommand, "--workspace"]).envs(ONE_OFF_SETTINGS);
-    cargo.env("RUSTC_WORKSPACE_WRAPPER", wrapper(workspace, "test-build"));
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", workspace.root.join("xtask/rustc-wrapper.sh"));
     cargo
 }
 
@@ -43,11 +75,6 @@ pub fn build_wasmtime(workspace: &Workspace) -> Result<()> {
 /// Builds the binaries that tests start: `dayfly`, the emulators and the soak test.
 pub fn build_binaries(workspace: &Workspace, component: &BuiltComponent) -> Result<()> {
     command::run(cargo(workspace, component, "build").args(["--bins", WITH_TEST_FEATURES]))
-}
-
-/// Returns the path of a script that cargo runs in place of a compiler.
-pub fn wrapper(workspace: &Workspace, name: &str) -> PathBuf {
-    workspace.root.join(format!("xtask/wrappers/{name}.sh"))
 }
 
 /// Returns the directory of the binaries, and of the packages that are made from them.

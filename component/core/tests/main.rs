@@ -1,0 +1,10 @@
+//! The core's integration and property tests.
+
+mod allocation;
+mod journal;
+mod layers;
+mod lifecycle;
+mod properties;
+mod stepped;
+mod views;
+mod wire;

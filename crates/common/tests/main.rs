@@ -1,0 +1,4 @@
+//! Integration tests of the code that the hosts share.
+
+mod settings;
+mod storage;

@@ -1,0 +1,13 @@
+//! The engine's integration tests.
+
+mod amqp;
+mod archive;
+mod bus;
+mod checkpoints;
+mod granted;
+mod guest;
+mod instance;
+mod memory_limits;
+mod outages;
+mod replica;
+mod watches;

@@ -1,0 +1,9 @@
+//! Tests of the `dayfly` binary's commands.
+
+mod broker;
+mod commands;
+mod experiment;
+mod keep;
+mod node;
+mod settings;
+mod up;

@@ -1,0 +1,4 @@
+//! Tests of the guest's platform-independent parts, run natively.
+
+mod manifest;
+mod session;

@@ -1,0 +1,110 @@
+//! Divides the Rust tests into jobs, and decides from which level on each test runs.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, ensure};
+
+use crate::harness::Job;
+use crate::test_binary::TestBinary;
+
+/// How much of the suite runs. Each level includes the ones before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Level {
+    /// The core, the component and the `dayfly` binary.
+    Native,
+    /// `--ci`
+    Ci,
+    /// `--all`
+    All,
+}
+
+/// The integration tests that a lower level builds but does not run, by the start of their full
+/// name: the package's directory, the module, and the test.
+const DEFERRED: [(&str, Level); 9] = [
+    // Only the shipped component has the recorded fuel counts.
+    ("tests::sizes::work::", Level::Ci),
+    // This fills a store several times.
+    ("engine::memory_limits::", Level::Ci),
+    // These need the three-node broker.
+    ("engine::amqp::nodes::", Level::All),
+    ("tests::hosted::outage::every_host_survives_", Level::All),
+    ("tests::rabbitmq::failover::", Level::All),
+    // These run in real time for minutes.
+    ("tests::keeper::", Level::All),
+    ("tests::mixed::", Level::All),
+    ("tests::restart::", Level::All),
+    // These simulate large clusters.
+    ("native::experiment::", Level::All),
+];
+
+/// The jobs of one level.
+pub(super) struct Plan<'a> {
+    pub(super) jobs: Vec<Job<'a>>,
+    /// The full names of the tests that were built but need a higher level.
+    pub(super) deferred: Vec<String>,
+}
+
+impl Plan<'_> {
+    /// Makes a job of each module of an integration test binary, and of each other binary.
+    pub(super) fn new(binaries: &[TestBinary], level: Level) -> Result<Self> {
+        let mut plan = Self { jobs: Vec::new(), deferred: Vec::new() };
+        let mut full_names = Vec::new();
+        for binary in binaries {
+            if !binary.has_job_per_module() {
+                plan.jobs.push(binary.job());
+                continue;
+            }
+            let mut modules: BTreeMap<String, Vec<String>> = BTreeMap::new();
+            for test in binary.list()? {
+                let full_name = format!("{}::{test}", binary.package());
+                if level < lowest_level(&full_name) {
+                    plan.deferred.push(full_name.clone());
+                } else {
+                    let module = test.split("::").next().unwrap_or_default();
+                    modules.entry(module.to_owned()).or_default().push(test);
+                }
+                full_names.push(full_name);
+            }
+            plan.jobs.extend(modules.iter().map(|(module, tests)| binary.job_of(module, tests)));
+        }
+        // The lowest level does not build all tests.
+        if level > Level::Native {
+            check_prefixes(&full_names)?;
+        }
+        Ok(plan)
+    }
+}
+
+fn lowest_level(full_name: &str) -> Level {
+    DEFERRED.iter().find(|(prefix, _)| full_name.starts_with(prefix)).map_or(Level::Native, |(_, level)| *level)
+}
+
+/// Fails if an entry of [`DEFERRED`] is outdated, as after a test was renamed.
+fn check_prefixes(full_names: &[String]) -> Result<()> {
+    for (prefix, _) in DEFERRED {
+        let has_match = full_names.iter().any(|name| name.starts_with(prefix));
+        ensure!(has_match, "no test's name starts with {prefix}: update xtask/src/suite/plan.rs");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_test_runs_at_every_level_unless_it_is_deferred() {
+        assert_eq!(lowest_level("native::experiment::month::totals"), Level::All);
+        assert_eq!(lowest_level("tests::sizes::work::fuel"), Level::Ci);
+        assert_eq!(lowest_level("tests::sizes::entries"), Level::Native);
+        assert_eq!(lowest_level("native::up::native::experiment::x"), Level::Native);
+    }
+
+    #[test]
+    fn an_outdated_prefix_is_rejected() {
+        let mut names = DEFERRED.map(|(prefix, _)| format!("{prefix}test")).to_vec();
+        assert!(check_prefixes(&names).is_ok());
+        names.pop();
+        assert!(check_prefixes(&names).is_err());
+    }
+}
