@@ -1,12 +1,16 @@
 //! `cargo xtask store`: saves this version's stored data as a fixture in tests/fixtures/stored, for
 //! the compatibility tests of later versions.
 
+use std::process::Command;
+
 use anyhow::{Result, ensure};
 
+use crate::clients;
 use crate::command;
 use crate::component::BuiltComponent;
 use crate::embedded;
 use crate::faketime;
+use crate::program::DayflyBinary;
 use crate::quick_build;
 use crate::rabbitmq::RabbitMq;
 use crate::spin::SpinPackage;
@@ -26,13 +30,13 @@ pub fn make(workspace: &Workspace, toolchain: &Toolchain, name: &str, like: &str
         ensure!(is_name, "{name:?} is not a valid fixture name: use 1 to 40 characters from a-z, 0-9, - and .");
     }
     let component = BuiltComponent::build(workspace, toolchain)?;
-    let applications = SpinPackage::package_all(workspace, toolchain, &component)?;
+    let application = SpinPackage::package_newest(workspace, toolchain, &component)?;
     embedded::build(workspace, toolchain)?;
     quick_build::build_binaries(workspace, &component)?;
     let rabbitmq = RabbitMq::start_for_tests(workspace, 0)?;
     let mut test = quick_build::cargo(workspace, &component, "test");
     rabbitmq.export_to(&mut test);
-    applications[0].export_to(&mut test);
+    application.export_to(&mut test);
     faketime::export_to(&mut test)?;
     command::run(test.env(VARIABLE, format!("{name}:{like}")).args([
         "--test",
@@ -40,6 +44,21 @@ pub fn make(workspace: &Workspace, toolchain: &Toolchain, name: &str, like: &str
         "--",
         crate::test_binary::WITH_SERVICES,
     ]))?;
+    write_adapter_keys(workspace, name)?;
     // Run the tests on the new fixture: the version that wrote it must be able to read it.
     command::run(test.env_remove(VARIABLE).arg(name))
+}
+
+/// Writes keys through each adapter of the two clients. The clients' test suites read them.
+fn write_adapter_keys(workspace: &Workspace, name: &str) -> Result<()> {
+    clients::npm_install(workspace, "clients/js")?;
+    let writers = [
+        (clients::python_tools(workspace)?.command("python")?, "clients/python/tests/stored_adapters.py"),
+        (Command::new("node"), "clients/js/test/write-stored-adapters.js"),
+    ];
+    for (mut writer, script) in writers {
+        writer.current_dir(&workspace.root).env("DAYFLY", DayflyBinary::of_quick_build(workspace).path());
+        command::run(writer.arg(script).arg(format!("tests/fixtures/stored/{name}")))?;
+    }
+    Ok(())
 }

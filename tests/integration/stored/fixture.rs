@@ -24,6 +24,8 @@ pub const MANIFEST: &str = "manifest.json";
 pub const EXPORT: &str = "export.jsonl";
 /// The data directory of the npm package in a fixture.
 pub const EMBEDDED: &str = "embedded";
+/// The objects of a bucket-only cluster in a fixture.
+pub const BUCKET_LOG: &str = "bucket-log.jsonl";
 /// Maximum number of differences listed in an error message.
 const MAX_DIFFERENCES: usize = 5;
 
@@ -52,6 +54,9 @@ pub struct FixtureManifest {
     /// Whether the release had exports and the npm package.
     #[serde(default)]
     pub has_export_and_embedded: bool,
+    /// Whether the release had bucket-only clusters.
+    #[serde(default)]
+    pub has_bucket_log: bool,
 }
 
 /// The expected state of one key, from `expected.json`.
@@ -161,6 +166,7 @@ impl Fixture {
             // Exports are never encrypted.
             EXPORT => is_recent && !self.is_sealed,
             EMBEDDED => is_recent,
+            BUCKET_LOG => self.manifest.as_ref().is_some_and(|manifest| manifest.has_bucket_log),
             "bucket.jsonl" => self.manifest.is_some(),
             _ => true,
         }
@@ -304,7 +310,7 @@ pub fn write_lines(path: &Path, lines: impl IntoIterator<Item = Result<Value, se
     fs::write(path, text).with_context(|| path.display().to_string())
 }
 
-/// Copies a directory recursively.
+/// Copies a directory recursively, except for sockets, which the npm package uses as locks.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to).with_context(|| to.display().to_string())?;
     for entry in fs::read_dir(from).with_context(|| from.display().to_string())? {
@@ -312,7 +318,7 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
         let destination = to.join(entry.file_name());
         if entry.file_type()?.is_dir() {
             copy(&entry.path(), &destination)?;
-        } else {
+        } else if entry.file_type()?.is_file() {
             fs::copy(entry.path(), &destination).with_context(|| destination.display().to_string())?;
         }
     }

@@ -1,7 +1,7 @@
 //! Checks that the current binaries open data stored by earlier releases. Each directory in
 //! `tests/fixtures/stored` holds what one release wrote to a data directory, the broker log, Spin's
-//! key-value store, a bucket, the npm package's directory and an export file. There is one test per
-//! release and store.
+//! key-value store, a bucket, a bucket log, the npm package's directory and an export file. There is
+//! one test per release and store.
 //!
 //! With `DAYFLY_STORE`, which `cargo xtask store` sets, this program writes a fixture instead.
 
@@ -22,14 +22,16 @@ use dayfly_tests::services;
 use libtest_mimic::{Arguments, Failed, Trial};
 
 use crate::clock::OpenTime;
-use crate::fixture::{EMBEDDED, EXPORT, Fixture};
+use crate::fixture::{BUCKET_LOG, EMBEDDED, EXPORT, Fixture};
 
 /// Environment variable of the form `NAME:LIKE`: the fixture to write, and the one whose script to
 /// copy.
 const MAKE_VARIABLE: &str = "DAYFLY_STORE";
 
 fn main() -> ExitCode {
-    let arguments = Arguments::from_args();
+    let mut arguments = Arguments::from_args();
+    // The tests mostly wait, so run several at once even on a small machine.
+    arguments.test_threads.get_or_insert(6);
     if !services::are_requested(&arguments) {
         return libtest_mimic::run(
             &arguments,
@@ -78,6 +80,9 @@ fn open_trials(fixture: &Fixture) -> Vec<Trial> {
     ];
     if fixture.has("bucket.jsonl") {
         trials.push(trial("up_opens_the_bucket", &OpenTime::ALL, open::bucket));
+    }
+    if fixture.has(BUCKET_LOG) {
+        trials.push(trial("node_opens_the_bucket_log", &OpenTime::ALL, open::bucket_log));
     }
     if fixture.has(EMBEDDED) {
         trials.push(trial("npm_package_opens_its_directory", &OpenTime::ALL, open::embedded));

@@ -17,13 +17,13 @@ use dayfly_tests::embedded;
 use dayfly_tests::node::NodeProcess;
 use dayfly_tests::process::DayflyProcess;
 use dayfly_tests::program::UpProcess;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::fixture::{
-    EMBEDDED, EXPORT, Fixture, FixtureManifest, LogHeader, MANIFEST, StoredLogMessage, StoredPair, copy, text,
-    write_lines,
+    BUCKET_LOG, EMBEDDED, EXPORT, Fixture, FixtureManifest, LogHeader, MANIFEST, StoredLogMessage, StoredPair, copy,
+    text, write_lines,
 };
-use crate::open::{await_replicas, run_client};
+use crate::open::{await_replicas, run_client, start_on_bucket_log};
 use crate::proxy::BrokerProxy;
 use crate::s3::{self, S3};
 use crate::script::{FixtureCall, FixtureEvent, FixtureSession, FixtureStep};
@@ -33,11 +33,12 @@ use crate::stream;
 pub type Make = fn(&Fixture) -> Result<()>;
 
 /// For each kind of storage, its file name in the fixture and the function that writes the file.
-pub const STORES: [(&str, Make); 6] = [
+pub const STORES: [(&str, Make); 7] = [
     ("data", directory),
     ("log.jsonl", log),
     ("spin.jsonl", spin),
     ("bucket.jsonl", bucket),
+    (BUCKET_LOG, bucket_log),
     (EMBEDDED, npm_directory),
     (EXPORT, export),
 ];
@@ -58,6 +59,15 @@ const POLL: Duration = Duration::from_millis(400);
 const BEFORE_KILL: Duration = Duration::from_secs(3);
 /// After this long without a request, a Spin instance has saved its state and stopped.
 const IDLE: Duration = Duration::from_secs(4);
+/// Half the size at which the head's frames are moved to a segment.
+const HALF_SEGMENT_BYTES: usize = 32 << 10;
+
+/// The connection through which a script's server replicates.
+#[derive(Clone, Copy)]
+enum Transport<'a> {
+    Broker(&'a BrokerProxy),
+    Bucket(&'a S3),
+}
 
 /// Prepares a new fixture, and returns its plain and encrypted variants. `names` has the form
 /// `NAME:LIKE`, where `NAME` is the new fixture and `LIKE` an existing one whose scripts are
@@ -73,7 +83,12 @@ pub fn fixtures(names: &str) -> Result<Vec<Fixture>> {
     }
     if fixture.manifest.is_none() {
         let like = like.manifest.with_context(|| format!("{} has no {MANIFEST}", like.name))?;
-        let manifest = FixtureManifest { written_at: system_now_ms(), has_export_and_embedded: true, ..like };
+        let manifest = FixtureManifest {
+            written_at: system_now_ms(),
+            has_export_and_embedded: true,
+            has_bucket_log: true,
+            ..like
+        };
         write_lines(&fixture.path(MANIFEST), [serde_json::to_value(manifest)])?;
     }
     Ok(Fixture::named(name)?.variants())
@@ -100,10 +115,10 @@ fn npm_directory(fixture: &Fixture) -> Result<()> {
     };
     let (early, late) = phases(fixture)?;
     let replica = start("first")?;
-    run(&early, replica.url(), &proxy)?;
+    run(&early, replica.url(), Transport::Broker(&proxy))?;
     replica.leave()?;
     let replica = start("second")?;
-    run(&late, replica.url(), &proxy)?;
+    run(&late, replica.url(), Transport::Broker(&proxy))?;
     replica.kill()?;
     copy(&directory, &fixture.stored(EMBEDDED))
 }
@@ -115,10 +130,10 @@ fn write_directory(fixture: &Fixture, store: &str) -> Result<ScratchPath> {
     let arguments = up_arguments(fixture, &proxy, &cluster, text(&directory)?);
     let (early, late) = phases(fixture)?;
     let program = UpProcess::up(&arguments)?;
-    run(&early, program.url(), &proxy)?;
+    run(&early, program.url(), Transport::Broker(&proxy))?;
     program.shut_down()?;
     let program = UpProcess::up(&arguments)?;
-    run(&late, program.url(), &proxy)?;
+    run(&late, program.url(), Transport::Broker(&proxy))?;
     drop(program);
     Ok(directory)
 }
@@ -129,15 +144,38 @@ fn bucket(fixture: &Fixture) -> Result<()> {
         [vec!["up", "--json", "--listen", "127.0.0.1:0"], up_arguments(fixture, &proxy, &cluster, s3::DATA)].concat();
     let (early, late) = phases(fixture)?;
     let process = DayflyProcess::listening_in_process_group(s3.program()?, &arguments)?;
-    run(&early, process.url(), &proxy)?;
+    run(&early, process.url(), Transport::Broker(&proxy))?;
     process.shut_down()?;
     let process = DayflyProcess::listening_in_process_group(s3.program()?, &arguments)?;
-    run(&late, process.url(), &proxy)?;
+    run(&late, process.url(), Transport::Broker(&proxy))?;
     drop(process);
     let objects = s3.objects();
     let has_delta = |object: &StoredPair| String::from_utf8_lossy(&object.value).contains("-delta");
     ensure!(objects.iter().any(has_delta), "no object in the bucket holds a delta");
     write_lines(&fixture.stored("bucket.jsonl"), objects.iter().map(serde_json::to_value))
+}
+
+/// Writes the objects of a bucket-only cluster. The writes before the script's restart are in a
+/// snapshot, and the later ones in a segment and the head.
+fn bucket_log(fixture: &Fixture) -> Result<()> {
+    let s3 = S3::start(Vec::new())?;
+    let (early, late) = phases(fixture)?;
+    let node = start_on_bucket_log(fixture, &s3, &["--retention", RETENTION])?;
+    run(&early, node.url(), Transport::Bucket(&s3))?;
+    FixtureSession::new(node.url())
+        .check(&FixtureCall { request: "POST /v1/snapshot".to_owned(), ..FixtureCall::default() })?;
+    let has_object = |kind: &str| s3.objects().iter().any(|object| object.key.contains(kind));
+    await_that("a snapshot is written", || Ok(has_object("/snapshot-")))?;
+    node.shut_down()?;
+
+    let node = start_on_bucket_log(fixture, &s3, &["--retention", RETENTION])?;
+    let (for_segment, for_head) = late.split_at(late.len() / 2);
+    run(for_segment, node.url(), Transport::Bucket(&s3))?;
+    (0..2).try_for_each(|_| write_and_delete(node.url(), HALF_SEGMENT_BYTES))?;
+    await_that("a segment is written", || Ok(has_object("/segment-")))?;
+    run(for_head, node.url(), Transport::Bucket(&s3))?;
+    drop(node);
+    write_lines(&fixture.stored(BUCKET_LOG), s3.objects().iter().map(serde_json::to_value))
 }
 
 fn up_arguments<'a>(fixture: &'a Fixture, proxy: &'a BrokerProxy, cluster: &'a str, data: &'a str) -> Vec<&'a str> {
@@ -159,7 +197,7 @@ fn log(fixture: &Fixture) -> Result<()> {
     };
     let (early, late) = phases(fixture)?;
     let node = start("first")?;
-    run(&early, node.url(), &proxy)?;
+    run(&early, node.url(), Transport::Broker(&proxy))?;
     node.leave()?;
     let (last_early, _) = stream::read(&cluster)?.pop().context("the log is empty")?;
 
@@ -167,7 +205,7 @@ fn log(fixture: &Fixture) -> Result<()> {
     FixtureSession::new(node.url())
         .check(&FixtureCall { request: "POST /v1/snapshot".to_owned(), ..FixtureCall::default() })?;
     await_that("a snapshot is written", || Ok(node.status()?.log.written > 0))?;
-    run(&late, node.url(), &proxy)?;
+    run(&late, node.url(), Transport::Broker(&proxy))?;
     node.kill()?;
 
     let tail = stream::read(&cluster)?.into_iter().filter(|(offset, _)| *offset > last_early);
@@ -202,7 +240,7 @@ fn spin(fixture: &Fixture) -> Result<()> {
     for (steps, idle) in [(early, IDLE), (late, Duration::ZERO)] {
         let application = SpinApplication::start_with(SpinRuntime::Emulator, &state, &variables, &[])?;
         application.await_bootstrap()?;
-        run(&steps, application.url(), &proxy)?;
+        run(&steps, application.url(), Transport::Broker(&proxy))?;
         thread::sleep(idle);
         application.kill()?;
     }
@@ -227,7 +265,7 @@ fn phases(fixture: &Fixture) -> Result<(Vec<FixtureStep>, Vec<FixtureStep>)> {
 
 /// Runs the script's steps from before or after its restart. The caller stops or kills the server
 /// afterwards.
-fn run(steps: &[FixtureStep], url: &str, proxy: &BrokerProxy) -> Result<()> {
+fn run(steps: &[FixtureStep], url: &str, transport: Transport<'_>) -> Result<()> {
     let mut session = FixtureSession::new(url);
     for step in steps {
         match step {
@@ -235,16 +273,19 @@ fn run(steps: &[FixtureStep], url: &str, proxy: &BrokerProxy) -> Result<()> {
             FixtureStep::Operation(operation) => session.check(&FixtureCall::batch(operation))?,
             FixtureStep::Event { then: FixtureEvent::NextWriter } => {
                 let start = Instant::now();
-                poll_status(url, |_| start.elapsed() > WRITER_LIFETIME)?;
+                poll_status(url, transport, |_| start.elapsed() > WRITER_LIFETIME)?;
             }
             FixtureStep::Event { then: FixtureEvent::Fold } => {
-                poll_status(url, |status| status["folding"]["folded"].as_u64() > Some(0))?;
+                poll_status(url, transport, |status| status["folding"]["folded"].as_u64() > Some(0))?;
             }
             FixtureStep::Event { then: FixtureEvent::Restart } => bail!("ops.jsonl has more than one restart"),
             FixtureStep::Kill { killed_during } => {
                 // Let the earlier writes reach every replica first.
                 thread::sleep(POLL);
-                proxy.mute();
+                match transport {
+                    Transport::Broker(proxy) => proxy.mute(),
+                    Transport::Bucket(s3) => s3.mute(),
+                }
                 let (mut session, call) = (session.clone(), killed_during.clone());
                 let request = thread::spawn(move || session.send(&call));
                 thread::sleep(BEFORE_KILL);
@@ -256,7 +297,7 @@ fn run(steps: &[FixtureStep], url: &str, proxy: &BrokerProxy) -> Result<()> {
 }
 
 /// Polls `/v1/status` until `is_done`. The requests also keep a Spin instance alive.
-fn poll_status(url: &str, is_done: impl Fn(&Value) -> bool) -> Result<()> {
+fn poll_status(url: &str, transport: Transport<'_>, is_done: impl Fn(&Value) -> bool) -> Result<()> {
     let deadline = Instant::now() + FOLD_TIMEOUT;
     loop {
         let status = RawHttpClient::new(url)?.get("/v1/status")?.json()?;
@@ -264,6 +305,17 @@ fn poll_status(url: &str, is_done: impl Fn(&Value) -> bool) -> Result<()> {
             return Ok(());
         }
         ensure!(Instant::now() < deadline, "timed out with the status {status}");
+        if let Transport::Bucket(_) = transport {
+            // A bucket-only cluster folds only ahead of a write.
+            write_and_delete(url, 1)?;
+        }
         thread::sleep(POLL);
     }
+}
+
+/// Adds a frame of at least `bytes` to the log, without changing the expected data.
+fn write_and_delete(url: &str, bytes: usize) -> Result<()> {
+    let mut session = FixtureSession::new(url);
+    session.check(&FixtureCall::batch(&json!({"type": "lwwregister", "key": "scratch", "set": "x".repeat(bytes)})))?;
+    session.check(&FixtureCall::batch(&json!({"type": "lwwregister", "key": "scratch", "delete": true})))
 }

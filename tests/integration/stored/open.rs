@@ -19,7 +19,7 @@ use dayfly_tests::program::UpProcess;
 use dayfly_tests::status::StatusResponse;
 
 use crate::clock::OpenTime;
-use crate::fixture::{EMBEDDED, EXPORT, Fixture, copy, text};
+use crate::fixture::{BUCKET_LOG, EMBEDDED, EXPORT, Fixture, copy, text};
 use crate::s3::{self, S3};
 use crate::stream;
 
@@ -56,6 +56,20 @@ pub fn bucket(fixture: &Fixture, moment: OpenTime) -> Result<()> {
     let process = DayflyProcess::listening_in_process_group(s3.program()?, &fixture.with_key(&arguments))?;
     verify_cluster(fixture, "bucket", process.url(), moment)?;
     process.shut_down().map(|_| ())
+}
+
+/// Opens the objects of a bucket-only cluster with `dayfly node --broker s3://…`.
+pub fn bucket_log(fixture: &Fixture, moment: OpenTime) -> Result<()> {
+    let node = start_on_bucket_log(fixture, &S3::start(fixture.pairs(BUCKET_LOG)?)?, &[])?;
+    fixture.verify("bucket-log", node.url(), moment)?;
+    node.shut_down().map(|_| ())
+}
+
+/// Starts a node of the fixture's bucket-only cluster, with additional arguments.
+pub fn start_on_bucket_log(fixture: &Fixture, s3: &S3, extra: &[&str]) -> Result<DayflyProcess> {
+    let cluster = fixture.cluster("bucket-log");
+    let arguments = ["node", "--json", "--listen", "127.0.0.1:0", "--broker", s3::DATA, "--cluster", &cluster];
+    DayflyProcess::listening_in_process_group(s3.program()?, &fixture.with_key(&[&arguments, extra].concat()))
 }
 
 /// Opens the npm package's data directory with an embedded replica that has no peers.
