@@ -1,4 +1,4 @@
-//! Chooses the scenarios for a runner that differs from another only in its transport.
+//! Chooses the scenarios for a runner that shares its host logic with another.
 
 use dayfly_conformance::backend::Runner;
 use dayfly_conformance::scenario::ConformanceScenario;

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::component::{self, BuiltComponent, ComponentProfile};
+use crate::component::{BuiltComponent, ComponentProfile};
 use crate::toolchain::{self, Toolchain};
 use crate::workspace::Workspace;
 use crate::{command, host_component, members, quick_build, spin};

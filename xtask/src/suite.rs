@@ -45,7 +45,7 @@ const SEEDS: [(&str, &str, &str); 2] = [("DAYFLY_SEEDS", "25", "100"), ("DAYFLY_
 /// Environment variable that restricts the conformance suite to the listed runners.
 const RUNNERS_VARIABLE: &str = "DAYFLY_TEST_RUNNERS";
 
-/// Environment variable that makes runners that differ only in their transport run a sample.
+/// Environment variable that makes runners that share their host logic with another run a sample.
 const SAMPLE_VARIABLE: &str = "DAYFLY_TEST_SAMPLE";
 
 #[derive(Args, Clone, Copy)]
