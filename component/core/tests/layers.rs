@@ -4,12 +4,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Returns the top-level modules that `source` references through `crate::layers::`, ignoring comments and
+/// Returns the top-level modules that `source` references through `crate::`, ignoring comments and
 /// tests.
 fn used(source: &str) -> impl Iterator<Item = &str> {
     let product = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let code = product.lines().filter(|line| !line.trim_start().starts_with("//"));
-    let names = code.flat_map(|line| line.split("crate::layers::").skip(1));
+    let names = code.flat_map(|line| line.split("crate::").skip(1));
     names.map(|rest| rest.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next().unwrap_or_default())
 }
 
