@@ -37,10 +37,19 @@ const TEST_THREADS_MIN: usize = 4;
 /// since some tests stop the broker. With more, two cores are so busy that tests miss deadlines.
 const LANES: usize = 3;
 
-/// The environment variables that set the number of random seeds per simulation and per conformance
-/// scenario, with their values at [`Level::Native`] and [`Level::Ci`]. The user's values take
-/// precedence, and the pinned seeds always run.
-const SEEDS: [(&str, &str, &str); 2] = [("DAYFLY_SEEDS", "25", "100"), ("DAYFLY_TEST_SEEDS", "2", "3")];
+/// An environment variable that sets a number of random seeds, and its values below
+/// [`Level::All`]. The user's value takes precedence, and the pinned seeds always run.
+struct SeedCount {
+    variable: &'static str,
+    native: &'static str,
+    ci: &'static str,
+}
+
+/// The seeds per simulation, and per conformance scenario in virtual time.
+const SEED_COUNTS: [SeedCount; 2] = [
+    SeedCount { variable: "DAYFLY_SEEDS", native: "25", ci: "100" },
+    SeedCount { variable: "DAYFLY_TEST_SEEDS", native: "2", ci: "3" },
+];
 
 /// Environment variable that restricts the conformance suite to the listed runners.
 const RUNNERS_VARIABLE: &str = "DAYFLY_TEST_RUNNERS";
@@ -54,13 +63,13 @@ pub struct TestArgs {
     /// the clients.
     #[arg(long)]
     ci: bool,
-    /// Run everything: also the long real-time tests, the optimised packages and their installation,
-    /// the templates, the current RabbitMQ, Schemathesis, the experiments, each package alone, and
-    /// every scenario on every runner.
+    /// Run everything: also the long real-time tests, the optimised packages and their
+    /// installation, the templates, the current RabbitMQ, Schemathesis, the experiments, each
+    /// package alone, and every scenario on every runner.
     #[arg(long)]
     all: bool,
-    /// Run the Rust tests of --all, and regenerate the golden files instead of
-    /// comparing with them. Review the diff before you commit it.
+    /// Run the Rust tests of --all, and regenerate the golden files instead of comparing with them.
+    /// Review the diff before you commit it.
     #[arg(long)]
     bless: bool,
 }
@@ -260,11 +269,11 @@ fn prepare_environment(args: TestArgs, common: &mut Command) -> Result<()> {
     faketime::export_to(common)?;
     // With `RUST_BACKTRACE` set, anyhow would unwind the stack for every error in a polling loop.
     common.env("RUST_LIB_BACKTRACE", env::var_os("RUST_LIB_BACKTRACE").unwrap_or_else(|| "0".into()));
-    for (name, native, ci) in SEEDS.into_iter().filter(|(name, ..)| env::var_os(name).is_none()) {
+    for count in SEED_COUNTS.iter().filter(|count| env::var_os(count.variable).is_none()) {
         match args.level() {
-            Level::Native => common.env(name, native),
-            Level::Ci => common.env(name, ci),
-            Level::All => common.env_remove(name),
+            Level::Native => common.env(count.variable, count.native),
+            Level::Ci => common.env(count.variable, count.ci),
+            Level::All => common.env_remove(count.variable),
         };
     }
     common.env_remove(RUNNERS_VARIABLE);

@@ -1,7 +1,7 @@
 //! Checks that the current binaries open data stored by earlier releases. Each directory in
 //! `tests/fixtures/stored` holds what one release wrote to a data directory, the broker log, Spin's
-//! key-value store, a bucket, a bucket log, the npm package's directory and an export file. There is
-//! one test per release and store.
+//! key-value store, a bucket, a bucket log, the npm package's directory and an export file. There
+//! is one test per release and store.
 //!
 //! With `DAYFLY_STORE`, which `cargo xtask store` sets, this program writes a fixture instead.
 

@@ -2,7 +2,7 @@
 //! one in-process cluster. There is one test per commit and scenario.
 //!
 //! `cargo xtask test --ci` and `cargo xtask upgrade` list the earlier components in
-//! `DAYFLY_TEST_EARLIER`: that of the previous release, or those of the commits on the command line.
+//! `DAYFLY_TEST_EARLIER`: that of the previous release, or those of the given commits.
 
 mod cluster;
 mod earlier;
