@@ -441,7 +441,7 @@ fn declare_anyone_queue(name: &str, delivery_limit: Option<i64>) -> Result<()> {
         arguments.insert("x-delivery-limit".into(), AMQPValue::LongLongInt(limit));
     }
     let uri = AMQPUri { vhost: "/".to_owned(), ..broker_url()?.parse().map_err(anyhow::Error::msg)? };
-    dayfly_tests::function::tokio().block_on(async {
+    tokio::runtime::Runtime::new()?.block_on(async {
         let connection = Connection::connect_uri(uri, ConnectionProperties::default()).await?;
         let durable = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
         connection.create_channel().await?.queue_declare(name.into(), durable, arguments).await?;
