@@ -311,6 +311,7 @@ fn resident_bytes() -> u64 {
 
 #[test]
 #[cfg(target_os = "linux")]
+#[ignore = "measures the shipped component: cargo xtask test --ci"]
 fn a_thousand_replicas_fit_a_small_process() {
     const REPLICAS: u32 = 1_000;
     const ALONE: &str = "DAYFLY_TEST_ALONE";
@@ -319,7 +320,9 @@ fn a_thousand_replicas_fit_a_small_process() {
         // measurement.
         let program = std::env::current_exe().expect("it runs");
         let mut child = std::process::Command::new(program);
-        child.args(["--exact", "instance::a_thousand_replicas_fit_a_small_process", "--nocapture"]).env(ALONE, "1");
+        child
+            .args(["--exact", "instance::a_thousand_replicas_fit_a_small_process", "--ignored", "--nocapture"])
+            .env(ALONE, "1");
         let output = child.output().expect("it runs once more");
         let stdout = String::from_utf8_lossy(&output.stdout);
         assert!(

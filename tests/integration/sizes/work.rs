@@ -170,6 +170,7 @@ impl CountedReplica for ComponentReplica {
 }
 
 #[test]
+#[ignore = "measures the shipped component: cargo xtask test --ci"]
 fn common_calls_do_at_most_a_tenth_more_work_than_recorded() -> wasmtime::Result<()> {
     let engine = Engine::new(wasmtime::Config::new().consume_fuel(true).cranelift_opt_level(OptLevel::None))?;
     let component = Component::new(&engine, dayfly_embed::COMPONENT)?;

@@ -20,8 +20,9 @@ pub(super) enum Level {
 
 /// The integration tests that a lower level builds but does not run, by the start of their full
 /// name: the package's directory, the module, and the test.
-const DEFERRED: [(&str, Level); 9] = [
-    // Only the shipped component has the recorded fuel counts.
+const DEFERRED: [(&str, Level); 10] = [
+    // These measure the shipped component.
+    ("engine::instance::a_thousand_replicas_", Level::Ci),
     ("tests::sizes::work::", Level::Ci),
     // This fills a store several times.
     ("engine::memory_limits::", Level::Ci),
