@@ -2,6 +2,7 @@
 //! paths. Results are printed and counted like libtest's.
 
 use std::fs;
+use std::str::Lines;
 
 use anyhow::{Context, Result, bail, ensure};
 use wit_component::{DecodedWasm, WitPrinter};
@@ -63,11 +64,30 @@ fn matches_golden(workspace: &Workspace, artifact: &Artifact<'_>, bless: bool) -
     let expected = fs::read_to_string(&path)
         .with_context(|| format!("cannot read {golden}; `cargo xtask test --bless` writes it"))?;
     ensure!(
-        expected == printed,
+        sorted_items(&mut expected.lines(), false) == sorted_items(&mut printed.lines(), false),
         "The built component differs from {golden}:\n{}If that is intended, run `cargo xtask test --bless`.",
         similar::TextDiff::from_lines(&expected, &printed).unified_diff().header(golden, "component")
     );
     Ok(())
+}
+
+/// Returns the items of a WIT block, up to its closing brace, in a canonical order. The linker
+/// determines the printed order, which changes even with the version number. The members of a type
+/// keep their order, since it is part of the ABI.
+fn sorted_items(lines: &mut Lines<'_>, is_type: bool) -> Vec<String> {
+    let mut items = Vec::new();
+    while let Some(line) = lines.next().map(str::trim).filter(|line| *line != "}") {
+        if line.ends_with('{') {
+            let is_type = ["record ", "variant ", "enum ", "flags "].iter().any(|kind| line.starts_with(kind));
+            items.push(format!("{line} {} }}", sorted_items(lines, is_type).join(" ")));
+        } else if !line.is_empty() {
+            items.push(line.to_owned());
+        }
+    }
+    if !is_type {
+        items.sort();
+    }
+    items
 }
 
 fn printed_wit(bytes: &[u8]) -> Result<String> {
@@ -101,5 +121,19 @@ fn contains_no_local_paths(artifact: &Artifact<'_>) -> Result<()> {
     match artifact.machine_paths.iter().find(is_embedded) {
         None => Ok(()),
         Some(path) => bail!("the component contains the local path {path}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::sorted_items;
+
+    #[test]
+    fn only_the_order_of_items_is_ignored() {
+        let items = |wit: &str| sorted_items(&mut wit.replace('|', "\n").lines(), false);
+        let golden = items("interface i {|resource a {|f: func();|}||record r {|x: u8,|y: u8,|}|}|world w {|}");
+        assert_eq!(golden, items("world w {|}|interface i {|record r {|x: u8,|y: u8,|}|resource a {|f: func();|}|}"));
+        assert_ne!(golden, items("interface i {|resource a {|f: func();|}|record r {|y: u8,|x: u8,|}|}|world w {|}"));
+        assert_ne!(golden, items("interface i {|resource a {|}|f: func();|record r {|x: u8,|y: u8,|}|}|world w {|}"));
     }
 }
