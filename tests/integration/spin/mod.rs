@@ -471,37 +471,44 @@ fn no_inbox_of_an_instance_outlives_it_for_long() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn manifest_uses_its_variables_and_current_component() -> Result<()> {
-    let directory = env::var("DAYFLY_SPIN_PACKAGE").context("run the tests by `cargo xtask test --ci`")?;
-    for directory in [Path::new(&directory).to_owned(), Path::new(&directory).with_file_name("dayfly-spin-4.0")] {
-        let manifest: toml::Table = fs::read_to_string(directory.join("spin.toml"))?.parse()?;
-        let component = &manifest["component"]["dayfly"];
-        let passed_on = component["variables"].as_table().context("variables of the component")?;
-        let declared = manifest["variables"].as_table().context("variables")?;
-        let allowed = component["allowed_outbound_hosts"].as_array().context("allowed hosts")?;
-        for (name, variable) in declared {
-            let required = variable.get("required").is_some_and(|required| required.as_bool() == Some(true));
-            ensure!(required != variable.get("default").is_some_and(toml::Value::is_str), "{name}: {variable}");
-            ensure!(variable["description"].as_str().is_some_and(|text| text.len() > 5), "{name}: {variable}");
-            let template = format!("{{{{ {name} }}}}");
-            let is_used = passed_on.get(name).is_some_and(|value| value.as_str() == Some(&*template))
-                || allowed.iter().any(|host| host.as_str().is_some_and(|host| host.contains(&template)));
-            ensure!(is_used, "nothing uses {name}");
-        }
-        ensure!(declared["broker"]["secret"].as_bool() == Some(true), "the broker's URL holds a password");
-        ensure!(passed_on.keys().all(|name| name == "component_hash" || declared.contains_key(name)), "{passed_on:?}");
-        let replica = component["dependencies"]["dayfly:replica@0.1.0"]["path"].as_str().context("a file")?;
-        let own = dayfly_embed::COMPONENT;
-        ensure!(fs::read(directory.join(replica))? == own, "{replica} differs from the embedded component");
+    check_package("dayfly-spin")
+}
 
-        let kubernetes = fs::read_to_string(directory.join("spinapp.yaml"))?;
-        let variables = kubernetes.split("\n  variables:\n").nth(1).context("variables of the SpinApp")?;
-        let names = variables
-            .lines()
-            .take_while(|line| line.starts_with("    "))
-            .filter_map(|line| line.split_once("- name: "));
-        let names: Vec<&str> = names.map(|(_, name)| name).collect();
-        ensure!(names.contains(&"broker") && names.iter().all(|name| declared.contains_key(*name)), "{names:?}");
-        ensure!(kubernetes.matches("path: /healthz").count() == 2, "both probes must run the application");
+#[test]
+#[ignore = "needs the package for Spin 4.0: cargo xtask test --all"]
+fn manifest_for_spin_4_0_uses_its_variables_and_current_component() -> Result<()> {
+    check_package("dayfly-spin-4.0")
+}
+
+fn check_package(name: &str) -> Result<()> {
+    let newest = env::var("DAYFLY_SPIN_PACKAGE").context("run the tests by `cargo xtask test --ci`")?;
+    let directory = Path::new(&newest).with_file_name(name);
+    let manifest: toml::Table = fs::read_to_string(directory.join("spin.toml"))?.parse()?;
+    let component = &manifest["component"]["dayfly"];
+    let passed_on = component["variables"].as_table().context("variables of the component")?;
+    let declared = manifest["variables"].as_table().context("variables")?;
+    let allowed = component["allowed_outbound_hosts"].as_array().context("allowed hosts")?;
+    for (name, variable) in declared {
+        let required = variable.get("required").is_some_and(|required| required.as_bool() == Some(true));
+        ensure!(required != variable.get("default").is_some_and(toml::Value::is_str), "{name}: {variable}");
+        ensure!(variable["description"].as_str().is_some_and(|text| text.len() > 5), "{name}: {variable}");
+        let template = format!("{{{{ {name} }}}}");
+        let is_used = passed_on.get(name).is_some_and(|value| value.as_str() == Some(&*template))
+            || allowed.iter().any(|host| host.as_str().is_some_and(|host| host.contains(&template)));
+        ensure!(is_used, "nothing uses {name}");
     }
+    ensure!(declared["broker"]["secret"].as_bool() == Some(true), "the broker's URL holds a password");
+    ensure!(passed_on.keys().all(|name| name == "component_hash" || declared.contains_key(name)), "{passed_on:?}");
+    let replica = component["dependencies"]["dayfly:replica@0.1.0"]["path"].as_str().context("a file")?;
+    let own = dayfly_embed::COMPONENT;
+    ensure!(fs::read(directory.join(replica))? == own, "{replica} differs from the embedded component");
+
+    let kubernetes = fs::read_to_string(directory.join("spinapp.yaml"))?;
+    let variables = kubernetes.split("\n  variables:\n").nth(1).context("variables of the SpinApp")?;
+    let names =
+        variables.lines().take_while(|line| line.starts_with("    ")).filter_map(|line| line.split_once("- name: "));
+    let names: Vec<&str> = names.map(|(_, name)| name).collect();
+    ensure!(names.contains(&"broker") && names.iter().all(|name| declared.contains_key(*name)), "{names:?}");
+    ensure!(kubernetes.matches("path: /healthz").count() == 2, "both probes must run the application");
     Ok(())
 }

@@ -20,12 +20,14 @@ pub(super) enum Level {
 
 /// The integration tests that a lower level builds but does not run, by the start of their full
 /// name: the package's directory, the module, and the test.
-const DEFERRED: [(&str, Level); 10] = [
+const DEFERRED: [(&str, Level); 11] = [
     // These measure the shipped component.
     ("engine::instance::a_thousand_replicas_", Level::Ci),
     ("tests::sizes::work::", Level::Ci),
     // This fills a store several times.
     ("engine::memory_limits::", Level::Ci),
+    // This needs the Spin 4.0 guest.
+    ("tests::spin::manifest_for_spin_4_0_", Level::All),
     // These need the three-node broker.
     ("engine::amqp::nodes::", Level::All),
     ("tests::hosted::outage::every_host_survives_", Level::All),
