@@ -18,6 +18,8 @@ use crate::workspace::Workspace;
 
 /// Time limit for one command, after which it is assumed to hang.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1_500);
+/// The limit in a background job, which gets little CPU time while the other jobs run.
+const BACKGROUND_COMMAND_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The subdirectory of `target` that keeps the output of each job.
 const OUTPUT_DIRECTORY: &str = "test-output";
@@ -30,9 +32,10 @@ const BACKGROUND_LANES: usize = 2;
 
 /// The slowest jobs, in the order in which they start, so that none is left running alone at the
 /// end.
-const LONGEST: [&str; 14] = [
+const LONGEST: [&str; 15] = [
     "simulation-integration",
     "core-integration",
+    "lints",
     "tests-mixed",
     "tests-keeper",
     "tests-conformance",
@@ -85,6 +88,7 @@ impl<'a> Job<'a> {
 pub struct JobRunner<'a> {
     environment: &'a [&'a Command],
     output: File,
+    timeout: Duration,
 }
 
 impl JobRunner<'_> {
@@ -97,7 +101,7 @@ impl JobRunner<'_> {
             command::copy_environment(command, source);
         }
         command.stdout(self.output.try_clone()?).stderr(self.output.try_clone()?);
-        command::run_within(command, COMMAND_TIMEOUT)
+        command::run_within(command, self.timeout)
     }
 }
 
@@ -145,13 +149,14 @@ impl JobPool<'_> {
         }
     }
 
-    fn run(&self, Job { label, work, .. }: Job<'_>, environment: &[&Command]) {
+    fn run(&self, Job { label, work, is_background }: Job<'_>, environment: &[&Command]) {
         let path = self.workspace.target.join(OUTPUT_DIRECTORY).join(format!("{label}.txt"));
         println!("-- {label} started, writing its output to {}", self.workspace.display_path(&path));
+        let timeout = if is_background { BACKGROUND_COMMAND_TIMEOUT } else { COMMAND_TIMEOUT };
         let started = Instant::now();
         let outcome = File::create(&path)
             .with_context(|| format!("cannot write {}", path.display()))
-            .and_then(|output| work(&JobRunner { environment, output }));
+            .and_then(|output| work(&JobRunner { environment, output, timeout }));
         let time = started.elapsed();
         let printed = String::from_utf8_lossy(&fs::read(&path).unwrap_or_default()).into_owned();
         // The lock also keeps the outputs of two jobs apart.
