@@ -19,13 +19,13 @@ use std::cell::{Cell, RefCell};
 use bindings::exports::dayfly::replica::types::Effects;
 use bindings::exports::dayfly::replica::{
     access, api, bucket, bursts, calls, changes, checkpoint, folding, idempotency, identity, inbox, journal, leases,
-    lifecycle, log_check, moving, outbox, overlay,
+    lifecycle, log_check, moving, outbox, overlay, shared_store,
 };
 use dayfly_core::api::{AuthGate, Authorized};
 use dayfly_core::config::KeyLimits;
 use dayfly_core::effect::{Part, Receipt};
 use dayfly_core::keys::{ClusterKeys, IdentityProvider, TokenKeys};
-use dayfly_core::replica::{KeyState, LogEnd, Replica};
+use dayfly_core::replica::{KeyState, LogEnd, Replica, Scanned};
 use dayfly_core::time::{Timestamp, Turn};
 use dayfly_core::triggers::call::{TriggerCall, TriggerCallReply};
 use dayfly_core::triggers::url::TriggerHosts;
@@ -229,12 +229,43 @@ impl journal::Guest for ReplicaComponent {
     }
 
     fn take() -> Option<Vec<checkpoint::Part>> {
+        with_replica(|replica, turn| replica.take_journal().map(|parts| seal_parts(replica, parts, turn)))
+    }
+}
+
+impl shared_store::Guest for ReplicaComponent {
+    fn note_frame(body: Vec<u8>) {
+        with_replica(|replica, turn| replica.note_stored_frame(&body, turn.now));
+    }
+
+    fn note_part(chunk: Vec<u8>) {
+        with_replica(|replica, _| replica.note_stored_part(&chunk));
+    }
+
+    fn finish_bootstrap() -> Effects {
+        with_replica(Replica::finish_bootstrap).into()
+    }
+
+    fn end_search() -> Effects {
+        with_replica(Replica::end_search).into()
+    }
+
+    fn merge(chunks: Vec<Vec<u8>>) -> Result<Vec<u8>, String> {
+        with_replica(|replica, turn| replica.merge_parts(&chunks).map(|chunk| replica.seal_part(chunk, turn)))
+            .map_err(|error| error.to_string())
+    }
+
+    fn scan(cursor: Option<String>, max_bytes: u32) -> shared_store::Scanned {
         with_replica(|replica, turn| {
-            let parts = replica.take_journal()?;
-            let seal = |Part { key, chunk }| checkpoint::Part { key, chunk: replica.seal_part(chunk, turn) };
-            Some(parts.into_iter().map(seal).collect())
+            let Scanned { parts, next } = replica.scan(cursor.as_deref(), max_bytes as usize);
+            shared_store::Scanned { parts: seal_parts(replica, parts, turn), next }
         })
     }
+}
+
+fn seal_parts(replica: &Replica, parts: Vec<Part>, turn: &mut Turn<'_>) -> Vec<checkpoint::Part> {
+    let seal = |Part { key, chunk }| checkpoint::Part { key, chunk: replica.seal_part(chunk, turn) };
+    parts.into_iter().map(seal).collect()
 }
 
 impl folding::Guest for ReplicaComponent {

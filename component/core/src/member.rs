@@ -62,6 +62,20 @@ struct PeerSyncState {
     /// The end of the last gap longer than `HEARD_MS` in the member's frames, or 0 if there was
     /// none.
     steady_since: Timestamp,
+    contact: PeerContact,
+    /// Whether the member stores its writes where the local replica does.
+    is_sibling: bool,
+}
+
+/// The progress of the first comparison with one incarnation of a member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PeerContact {
+    /// Whether either replica has compared its state with the other's.
+    pub is_compared: bool,
+    /// Whether the member has shown that it has more data.
+    pub has_shown_more: bool,
+    /// Whether to fetch that data once the member has finished bootstrapping.
+    pub is_fetch_due: bool,
 }
 
 /// The membership table, which includes the local replica.
@@ -139,6 +153,11 @@ impl Members {
                 let is_believed = reports_complete && member.complete != known.complete && !has_reported();
                 let complete = if is_believed { member.complete } else { known.complete };
                 if is_newer {
+                    if member.incarnation != known.incarnation
+                        && let Some(source) = self.sync_states.get_mut(name)
+                    {
+                        source.contact = PeerContact::default();
+                    }
                     self.table.set(at, Member { complete, ..member });
                 } else {
                     self.table.set_complete(at, complete);
@@ -187,6 +206,11 @@ impl Members {
         })
     }
 
+    /// Returns when the member's latest digest was received.
+    pub fn heard_at(&self, name: &str) -> Option<Timestamp> {
+        self.sync_states.get(name).map(|source| source.heard_at)
+    }
+
     /// Records that the local state includes the state that the member had at digest `root`.
     pub fn include(&mut self, name: &str, root: Digest) {
         // Also store the digest as the latest reported one. A member whose writes are relayed by
@@ -223,6 +247,36 @@ impl Members {
         if source != PeerSyncState::default() && self.table.get(name).is_some() {
             self.sync_states.insert(name.to_owned(), source);
         }
+    }
+
+    /// Records that a member stores its writes where the local replica does, and drops its digest.
+    pub fn mark_sibling(&mut self, name: &str) {
+        self.update_sync_state(name, |source| PeerSyncState { is_sibling: true, reported: None, ..source });
+    }
+
+    /// Returns whether a member stores its writes where the local replica does.
+    pub fn is_sibling(&self, name: &str) -> bool {
+        self.sync_states.get(name).is_some_and(|source| source.is_sibling)
+    }
+
+    /// Returns the progress of the first comparison with a member.
+    pub fn contact(&self, name: &str) -> PeerContact {
+        self.sync_states.get(name).map(|source| source.contact).unwrap_or_default()
+    }
+
+    /// Records progress of the first comparison with a member.
+    pub fn update_contact(&mut self, name: &str, change: impl FnOnce(&mut PeerContact)) {
+        self.update_sync_state(name, |mut source| {
+            change(&mut source.contact);
+            source
+        });
+    }
+
+    /// Returns whether the state has matched that of a running, complete member other than `except`.
+    pub fn has_matched_peer(&self, except: &str, now: Timestamp) -> bool {
+        let is_running = |member: Member<'_>| member.complete && self.presence(member, now) == MemberPresence::Awake;
+        let mut matched = self.sync_states.iter().filter(|(name, source)| *name != except && source.included.is_some());
+        matched.any(|(name, _)| self.get(name).is_some_and(is_running))
     }
 
     /// Returns whether the member sent its latest digest as the combiner.

@@ -15,12 +15,14 @@
 
 pub mod divergence;
 pub mod holdback;
+pub mod missing;
 pub mod recent_roots;
 pub mod requests;
 pub mod responses;
 mod search;
 pub mod serve;
 mod session;
+pub mod sharing;
 #[cfg(test)]
 mod tests;
 mod transfer_time;
@@ -84,6 +86,8 @@ pub struct Repair {
     divergence: DivergenceTracker,
     /// The peers whose requests timed out since the last call of `take_unresponsive`.
     unresponsive: Vec<String>,
+    /// Whether a peer has timed out since a divergent one was last chosen.
+    has_met_silence: bool,
     /// The peers that responded only to the full form of a request, because their version lacks
     /// fast-path repair. Holds at most [`LEGACY_PEERS_MAX`].
     legacy_peers: BTreeSet<String>,
@@ -115,8 +119,8 @@ pub struct Repair {
     /// When a complete peer's equal digest finishes bootstrap, if no such peer is running and can
     /// be asked. The digest may be old, so the rest of the inbox is read first.
     accept_digest_at: Option<Timestamp>,
-    /// The fully bootstrapped peer to query next, through its inbox, to confirm that this replica's
-    /// bootstrap missed nothing.
+    /// The fully bootstrapped peer to query next, through its inbox. During bootstrap, its response
+    /// confirms that nothing was missed.
     to_confirm: Option<String>,
     /// Whether only some pieces of a response have been applied, because the rest is pending or
     /// lost.
@@ -253,6 +257,16 @@ impl Repair {
         self.divergence.suspect_after(peer, next_ms, turn);
     }
 
+    /// Starts a repair with a complete peer as soon as no other one is running.
+    pub fn compare_now(&mut self, peer: &str) {
+        self.to_confirm = Some(peer.to_owned());
+    }
+
+    /// Reverses [`Self::compare_now`], because the state includes the peer's.
+    pub fn cancel_comparison(&mut self, peer: &str) {
+        self.to_confirm.take_if(|name| self.complete && name == peer);
+    }
+
     /// Makes a repair due immediately if any peer's digest differs.
     pub fn expedite(&mut self, now: Timestamp) {
         self.divergence.expedite(now);
@@ -312,6 +326,7 @@ impl Repair {
     }
 
     pub fn take_unresponsive(&mut self) -> Vec<String> {
+        self.has_met_silence |= !self.unresponsive.is_empty();
         std::mem::take(&mut self.unresponsive)
     }
 
@@ -362,7 +377,7 @@ impl Repair {
         self.found_no_peer
     }
 
-    fn finish_bootstrap(&mut self) {
+    pub fn finish_bootstrap(&mut self) {
         self.complete = true;
         self.wants_replay = false;
         (self.to_confirm, self.accept_digest_at) = (None, None);

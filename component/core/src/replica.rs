@@ -8,7 +8,8 @@
 //! [`Replica`] only routes events to the features, in the right order. Its methods are grouped by
 //! the kind of event: the lifecycle here, frames in `incoming`, timers in `deadlines`, HTTP in
 //! `requests`, `client_writes` and `status`, checkpoints and the log in `stored`, a bucket's log in
-//! `bucket`, instance recycling in `recycling`, and the remaining WIT interfaces in `interfaces`.
+//! `bucket`, a shared store in `shared_store`, instance recycling in `recycling`, and the remaining
+//! WIT interfaces in `interfaces`.
 
 mod bucket;
 mod client_writes;
@@ -31,6 +32,7 @@ mod repair;
 mod requests;
 mod resend;
 mod sealing;
+mod shared_store;
 mod shared_watch;
 mod status;
 mod stored;
@@ -68,6 +70,7 @@ use repair::AntiEntropy;
 use resend::UnsentWrites;
 pub use sealing::KeyState;
 use sealing::Sealing;
+pub use shared_store::Scanned;
 use triggers::TriggerRunner;
 use watches::WatchRegistry;
 
@@ -464,6 +467,7 @@ impl Replica {
             next_tick,
             serve_anyone: self.node.is_awake && self.node.repair.is_complete(),
             quiet: !self.node.repair.has_divergent_peer()
+                && !self.node.sharing.is_active()
                 && self.node.broadcast.heartbeat_at.is_none()
                 && self.has_no_pending_work()
                 && !self.views.are_behind()

@@ -64,7 +64,7 @@ pub use crate::wire::repair::Description;
 pub use attempts::RetriedRequest;
 pub use baselines::RemovedTotals;
 pub use cells::name_bytes;
-pub use compare::PeerMissing;
+pub use compare::{PeerMissing, WriterTail};
 pub use exact::StateDifference;
 pub use expiry::{ItemKey, TtlFormat};
 pub use key_lifetime::{DotBounds, KeyLifetime, KeyTtl};

@@ -5,6 +5,7 @@ mod journal;
 mod layers;
 mod lifecycle;
 mod properties;
+mod shared_store;
 mod stepped;
 mod views;
 mod wire;

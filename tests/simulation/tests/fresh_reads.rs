@@ -40,7 +40,7 @@ fn attempt(cluster: &mut SimCluster<'_>, node: SimNodeId, request: &mut Request)
 }
 
 /// Returns the status, the header `dayfly-fresh` and the duration of a read.
-fn read(cluster: &mut SimCluster<'_>, node: SimNodeId, mode: &str) -> (u16, String, u64) {
+pub fn read(cluster: &mut SimCluster<'_>, node: SimNodeId, mode: &str) -> (u16, String, u64) {
     let mut request = fresh_read(mode);
     for waited_ms in (0..5_000).step_by(10) {
         if let Some(response) = attempt(cluster, node, &mut request) {

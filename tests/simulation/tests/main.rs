@@ -8,6 +8,7 @@ mod combining;
 mod costs;
 mod durability;
 mod features;
+mod first_contact;
 mod folding;
 mod fresh_reads;
 mod log;

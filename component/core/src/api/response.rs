@@ -424,6 +424,7 @@ mod tests {
                 answered: 16,
                 bootstrapping_peers: 49,
                 complete_peers: 50,
+                sharing: true,
             },
             dropped: DroppedView {
                 broken: 17,
@@ -472,7 +473,7 @@ mod tests {
                     "data": 0, "sequenced_keys": 0, "caller_keys": 0, "writers": 0, "views": 0, "limit": 64,
                     "caller_keys_limit": 0,
                 },
-                "repair": {"sessions": 12, "pending_ranges": 13, "expected_entries": 31, "received_bytes": 14, "asked": 15, "answered": 16, "bootstrapping_peers": 49, "complete_peers": 50},
+                "repair": {"sessions": 12, "pending_ranges": 13, "expected_entries": 31, "received_bytes": 14, "asked": 15, "answered": 16, "bootstrapping_peers": 49, "complete_peers": 50, "sharing": true},
                 "dropped": {"broken": 17, "other_cluster": 18, "other_version": 19, "other_key": 41, "forged": 42, "own": 20},
                 "folding": {"folded": 43, "until": 44, "waits_for": "member", "member": "m", "entries": 48, "offline": 47, "rescued": 45, "inherited": 46},
                 "combining": {"active": true, "shares": 25, "sent": 26},

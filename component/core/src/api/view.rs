@@ -91,6 +91,8 @@ pub struct RepairView {
     /// The running peers that do not have the whole database yet.
     pub bootstrapping_peers: u64,
     pub complete_peers: u64,
+    /// Whether a running peer may be about to fetch data that only this replica has.
+    pub sharing: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]

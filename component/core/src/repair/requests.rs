@@ -79,7 +79,12 @@ impl Repair {
         if self.is_idle() && self.divergence.take_due(now, lacks_something) {
             let count = divergent_peers().count();
             let nth = (turn.chance)().checked_rem(count as u64);
-            let peer = nth.and_then(|nth| divergent_peers().nth(nth as usize)).map(|(name, _)| name.to_owned());
+            let mut names = divergent_peers().map(|(name, _)| name);
+            // Where replicas stop without notice, most that count as awake may be dead.
+            let peer = match std::mem::take(&mut self.has_met_silence) {
+                true => names.max_by_key(|name| peers.members.heard_at(name)),
+                false => nth.and_then(|nth| names.nth(nth as usize)),
+            };
             // Repairing with each peer would be slow, and most differ only by writes in flight. So
             // first prompt the combiner to send its digest. Peers that really differ then send
             // repair requests, which identifies them.
@@ -87,7 +92,7 @@ impl Repair {
             if self.has_prompted_combiner {
                 self.wants_combiner_root = true;
             } else if let Some(peer) = peer {
-                self.compare_with(peer, store, turn);
+                self.compare_with(peer.to_owned(), store, turn);
             } else {
                 self.wants_combiner_root = peers.are_combining;
             }
@@ -186,6 +191,14 @@ impl Repair {
                 self.to_confirm = complete_peer.map(str::to_owned);
                 self.wants_probe = complete_peer.is_none();
             }
+            return;
+        }
+        self.end_search();
+    }
+
+    /// Ends the bootstrap search without a peer.
+    pub fn end_search(&mut self) {
+        if self.complete || self.wants_replay {
             return;
         }
         self.found_no_peer = true;

@@ -2,7 +2,7 @@
 //! request.
 
 use crate::ids::intervals::DotSet;
-use crate::store::{DotRange, Store};
+use crate::store::{DotRange, PeerMissing, Store, WriterTail};
 use crate::wire::chunk::Chunk;
 use crate::wire::frame::{RepairQuery, RepairRequest, RepairResponse};
 
@@ -21,6 +21,20 @@ pub struct ServedRepair {
     pub only: Option<DotSet>,
     /// Whether the request shows that the requester has writes that this replica lacks.
     pub requester_has_more: bool,
+    /// The requester's tails that are greater than the local ones.
+    pub requester_tails: Vec<WriterTail>,
+}
+
+impl ServedRepair {
+    /// Returns a response to a request that shows nothing that this replica lacks.
+    pub fn new(responses: Vec<RepairResponse>, only: Option<DotSet>) -> Self {
+        Self { responses: mark_last(responses), only, requester_has_more: false, requester_tails: Vec::new() }
+    }
+
+    fn of_difference(responses: Vec<RepairResponse>, lack: PeerMissing) -> Self {
+        let PeerMissing { dots, peer_has_more, peer_tails } = lack;
+        Self { requester_has_more: peer_has_more, requester_tails: peer_tails, ..Self::new(responses, Some(dots)) }
+    }
 }
 
 /// Computes the response to a repair request, split into pieces of about `fill_bytes`.
@@ -46,7 +60,7 @@ fn find(store: &Store, request: &RepairRequest, fill_bytes: usize) -> ServedRepa
                 let rest = ranges.iter().map(|range| DotRange { high: range.high.min(end), ..range });
                 first.outline = outline(store, rest);
             }
-            ServedRepair { responses: mark_last(responses), only: None, requester_has_more: false }
+            ServedRepair::new(responses, None)
         }
         RepairQuery::Sketched { sketch, gaps } => match store.missing_by_sketch(sketch, gaps) {
             Some(lack) => {
@@ -60,11 +74,7 @@ fn find(store: &Store, request: &RepairRequest, fill_bytes: usize) -> ServedRepa
                     budget,
                     &mut responses,
                 );
-                ServedRepair {
-                    responses: mark_last(responses),
-                    only: Some(lack.dots),
-                    requester_has_more: lack.peer_has_more,
-                }
+                ServedRepair::of_difference(responses, lack)
             }
             None => {
                 let mut responses = Vec::new();
@@ -83,24 +93,18 @@ fn find(store: &Store, request: &RepairRequest, fill_bytes: usize) -> ServedRepa
                     responses.push(empty_piece(request.session, DotRange::ALL));
                 }
                 responses.iter_mut().for_each(|response| response.undecoded = true);
-                ServedRepair { responses: mark_last(responses), only: Some(gaps.clone()), requester_has_more: false }
+                ServedRepair::new(responses, Some(gaps.clone()))
             }
         },
         RepairQuery::Described { range, description } => {
             let lack = store.missing_by_description(*range, description);
             let mut responses = Vec::new();
             append_pieces(store, request.session, *range, Some(&lack.dots), fill_bytes, budget, &mut responses);
-            ServedRepair {
-                responses: mark_last(responses),
-                only: Some(lack.dots),
-                requester_has_more: lack.peer_has_more,
-            }
+            ServedRepair::of_difference(responses, lack)
         }
         // `replica/repair/fast_path.rs` handles these requests, since they may change the local
         // state.
-        RepairQuery::Missed(_) | RepairQuery::FastRepair { .. } => {
-            ServedRepair { responses: Vec::new(), only: None, requester_has_more: false }
-        }
+        RepairQuery::Missed(_) | RepairQuery::FastRepair { .. } => ServedRepair::new(Vec::new(), None),
     }
 }
 

@@ -202,7 +202,9 @@ impl Replica {
             Deadline::Resend => self.node.outbox.resend_due(),
             Deadline::Unsent => self.unsent.due(&self.node),
             Deadline::CombinerSilent => self.node.broadcast.share_watch.due(self.node.config.combine_ms),
-            Deadline::Repair => self.node.repair.due().filter(|_| self.node.is_awake),
+            Deadline::Repair if self.node.is_awake => {
+                self.node.repair.due().into_iter().chain(self.node.sharing.due()).min()
+            }
             Deadline::Heartbeat => self.node.broadcast.heartbeat_at,
             Deadline::Overlay => self.node.overlay.as_ref().filter(|_| self.node.is_awake).and_then(OverlayState::due),
             Deadline::Snapshot => self.node.log.due().filter(|_| self.node.is_awake && self.node.repair.is_complete()),
@@ -225,7 +227,7 @@ impl Replica {
                     .min()
             }
             Deadline::Probe if self.node.is_awake && self.needs_barrier() => self.node.barrier.due(),
-            Deadline::Claim | Deadline::Probe => None,
+            Deadline::Repair | Deadline::Claim | Deadline::Probe => None,
             Deadline::KeepAlive => self.node.is_awake.then(|| now.plus_ms(self.node.config.retention_ms / 4)),
         }
     }

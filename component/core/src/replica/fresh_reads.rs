@@ -3,6 +3,9 @@
 //! Such a write is in this replica's inbox, or in the combiner's queue. A probe through each of
 //! them shows that they have been read, and the inbox check shows that no frame was missed. The
 //! reads that wait for the same probes form a *round*. The host repeats them with the round's id.
+//!
+//! A write may also exist only in the store of a replica that is not running. No round finishes
+//! while there is evidence of such a write.
 
 use std::collections::BTreeMap;
 
@@ -121,19 +124,33 @@ impl FreshReads {
             || node.lacks_member_list(turn.now)
             || self.combined_at.is_some_and(|at| turn.now.since_ms(at) < node.config.retention_ms);
         let has_missed_nothing = node.can_decide() && node.inbox_check.is_verified();
+        let mut passed = None;
         for (id, round) in self.rounds.iter_mut().take_while(|(_, it)| node.barrier.has_passed(it.inbox)) {
             if may_combine && node.bucket.is_none() && round.combiner.is_none() {
                 round.combiner = Some(self.combiner.mark());
             }
             if has_missed_nothing && round.combiner.is_none_or(|mark| self.combiner.has_passed(mark)) {
-                self.finished = *id;
+                passed = Some(*id);
             }
         }
-        self.rounds.retain(|id, _| *id > self.finished);
+        if let Some(id) = passed {
+            self.end_rounds(node, id, turn.now);
+        }
         if self.is_waiting() && self.combiner.is_due(turn.now) {
             let number = combiner_probe((turn.chance)());
             node.send(Route::Combiner, FrameBody::Probe(number), Some(PROBE_MS), turn);
             self.combiner.note_sent(combiner_response(number), turn.now);
         }
+    }
+
+    /// Finishes the rounds up to `id`, whose probes have returned. If writes are known to be
+    /// missing, the rounds wait for repair, or fail if no peer is left to ask.
+    fn end_rounds(&mut self, node: &mut Node, id: u64, now: Timestamp) {
+        if !node.lacks_writes(now) {
+            self.finished = id;
+        } else if node.repair.has_divergent_peer() || !node.repair.is_idle() {
+            return node.repair.expedite(now);
+        }
+        self.rounds.retain(|other, _| *other > id);
     }
 }

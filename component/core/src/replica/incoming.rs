@@ -77,9 +77,15 @@ impl Replica {
 
     fn handle_heartbeat(&mut self, from: FrameSender<'_>, turn: &mut Turn<'_>) {
         self.node.log.grow(from.bytes);
-        if self.node.observe_sender(from, DigestFreshness::Current, turn) {
+        let freshness = self.freshness_of_broadcast(from, turn);
+        if self.node.observe_sender(from, freshness, turn) && freshness == DigestFreshness::Current {
             compare::with_peer(&mut self.node, from, turn);
         }
+    }
+
+    fn freshness_of_broadcast(&self, from: FrameSender<'_>, turn: &Turn<'_>) -> DigestFreshness {
+        let is_busy = turn.now < self.node.siblings_busy_until && self.node.members.is_sibling(from.name());
+        if is_busy && from.root != self.node.store.root() { DigestFreshness::Stale } else { DigestFreshness::Current }
     }
 
     fn handle_wake(&mut self, from: FrameSender<'_>, turn: &mut Turn<'_>) {
@@ -91,9 +97,12 @@ impl Replica {
 
     fn handle_delta(&mut self, from: FrameSender<'_>, writes: EncodedWrites<'_>, turn: &mut Turn<'_>) {
         self.node.log.grow(from.bytes);
-        if self.node.observe_sender(from, DigestFreshness::Current, turn) {
+        let freshness = self.freshness_of_broadcast(from, turn);
+        if self.node.observe_sender(from, freshness, turn) {
             self.node.join_broadcast(writes, turn);
-            compare::with_peer(&mut self.node, from, turn);
+            if freshness == DigestFreshness::Current {
+                compare::with_peer(&mut self.node, from, turn);
+            }
         }
     }
 

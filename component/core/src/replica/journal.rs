@@ -12,6 +12,7 @@ use crate::ids::digest::Digest;
 use crate::ids::dot::WriterId;
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::store::{DotRange, Store};
+use crate::wire::chunk::Chunk;
 
 /// The maximum size of a journal delta, as a multiple of the frame size. It leaves room for the
 /// largest write and its bookkeeping entries.
@@ -38,6 +39,16 @@ impl DeltaJournal {
         self.advance(&mut node.store);
     }
 
+    /// Omits the changes in `chunk` from later deltas.
+    pub fn note_stored(&mut self, chunk: &Chunk) {
+        for part in &chunk.parts {
+            let live = part.entries.iter().map(|entry| (entry.seq, entry.seq));
+            let reported = self.writers.entry(part.writer).or_default();
+            reported.seen.extend(&part.context);
+            reported.dead.extend(&part.context.subtract(&live.collect()));
+        }
+    }
+
     pub fn take(&mut self, node: &mut Node) -> Option<Vec<Part>> {
         let dots = self.advance(&mut node.store);
         let max_bytes = DELTA_MAX_FRAMES * node.frame_max_bytes();
@@ -61,8 +72,7 @@ impl DeltaJournal {
             let writer = range.low.writer;
             let (Some((low, high)), Some(seen)) = (range.span_of(writer), store.seen(writer)) else { continue };
             let seen = seen.clip(low, high);
-            let live = store.entries_within(writer, low, high).map(|entry| store.dot(entry).seq.0);
-            let dead = seen.subtract(&live.map(|seq| (seq, seq)).collect());
+            let dead = seen.subtract(&store.live_intervals(writer, low, high));
             let reported = self.writers.entry(writer).or_default();
             for (present, reported) in [(seen, &mut reported.seen), (dead, &mut reported.dead)] {
                 let added = present.subtract(reported);

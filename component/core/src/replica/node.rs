@@ -21,11 +21,13 @@ use crate::dissemination::outbox::Outbox;
 use crate::dissemination::overlay::OverlayState;
 use crate::dissemination::share_watch::ShareWatch;
 use crate::dissemination::snapshot::BrokerLog;
-use crate::ids::dot::Dot;
+use crate::ids::dot::{Dot, WriterId};
 use crate::ids::intervals::DotSet;
 use crate::member::clocks::Clocks;
 use crate::member::{Members, name_from};
+use crate::repair::missing::MissingWrites;
 use crate::repair::recent_roots::RecentRoots;
+use crate::repair::sharing::Sharing;
 use crate::repair::{Repair, RepairLimits};
 use crate::store::Store;
 use crate::time::{Timestamp, Turn};
@@ -59,6 +61,10 @@ pub struct Node {
     pub clocks: Clocks,
     /// The repair sessions, which also track whether bootstrap is complete.
     pub repair: Repair,
+    pub missing: MissingWrites,
+    pub sharing: Sharing,
+    /// Until when the replicas that share the host's store count as writing.
+    pub siblings_busy_until: Timestamp,
     pub writer: LocalWriter,
     pub outbox: Outbox,
     pub broadcast: Broadcast,
@@ -125,6 +131,9 @@ impl Node {
             members: Members::new(config.retention_ms, config.skew_ms),
             clocks: Clocks::default(),
             repair: Self::new_repair(&config),
+            missing: MissingWrites::default(),
+            sharing: Sharing::default(),
+            siblings_busy_until: Timestamp(0),
             writer: LocalWriter::new(config.store_bytes),
             outbox: Outbox::default(),
             broadcast: Broadcast::default(),
@@ -189,6 +198,22 @@ impl Node {
     /// Returns whether bootstrap has completed and no repair response is only partly applied.
     pub fn is_consistent(&self) -> bool {
         self.repair.is_complete() && !self.repair.is_partial()
+    }
+
+    /// Returns whether there is evidence of a write that this replica lacks.
+    ///
+    /// The write may be lost for good, so the evidence lapses when the cluster would have dropped
+    /// its holder. A gap is dated by its writer, since every new replica inherits it.
+    pub fn lacks_writes(&self, now: Timestamp) -> bool {
+        let since = self.evidence_since(now);
+        let is_recent = |writer: WriterId| writer.created_at().plus_ms(self.fold_timing().writer_ms) >= since;
+        let mut writers = self.store.context().filter(|(writer, _)| is_recent(*writer));
+        writers.any(|(_, seen)| !seen.covers(1, seen.max())) || self.missing.has_any(&self.store, since)
+    }
+
+    /// Returns the time before which evidence of missing writes has lapsed.
+    pub fn evidence_since(&self, now: Timestamp) -> Timestamp {
+        Timestamp(now.0.saturating_sub(self.config.retention_ms))
     }
 
     /// Returns whether the local state is reliable enough to act on: the replica is running and

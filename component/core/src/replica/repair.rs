@@ -1,10 +1,11 @@
 //! Repair: connects the sessions of [`crate::repair`] to the store and the broker.
 //!
 //! `compare` finds peers whose state digest differs. This module sends and serves the resulting
-//! requests, and `fast_path` handles states that are nearly equal.
+//! requests, `fast_path` handles states that are nearly equal, and `first_contact` new peers.
 
 pub mod compare;
 mod fast_path;
+mod first_contact;
 
 use super::node::Node;
 use super::node::broadcast::{BroadcastMode, CLOSING_HEARTBEAT_MS};
@@ -104,6 +105,7 @@ impl AntiEntropy {
         }
         node.counts.repair_requests_served += 1;
         node.offer_writer(from, turn);
+        first_contact::note_request(node, from, turn.now);
         // Flush local writes first, because frames are built from the store. If repair replaced an
         // unsent local entry, our frame would show that entry as removed but lack its replacement.
         node.flush(turn);
@@ -114,7 +116,7 @@ impl AntiEntropy {
             }
             RepairQuery::All { members: false, .. } | RepairQuery::Sketched { .. } | RepairQuery::Described { .. } => {}
         }
-        let ServedRepair { responses, only, requester_has_more } = if from.root == node.store.root() {
+        let ServedRepair { responses, only, requester_has_more, requester_tails } = if from.root == node.store.root() {
             serve_equal(request)
         } else {
             serve(&node.store, request, node.config.frame_bytes as usize)
@@ -126,7 +128,7 @@ impl AntiEntropy {
             node.send_encoded(Route::One(from.name().to_owned()), body.into_bytes(), Some(RESPONSE_TTL_MS));
         }
         if requester_has_more {
-            compare::schedule_repair_with(node, from, turn);
+            compare::schedule_repair_with(node, from, requester_tails, turn);
         }
     }
 
@@ -182,6 +184,7 @@ impl AntiEntropy {
         if let Some((peer, root)) = node.repair.handle_response(response, reply, turn, &node.store) {
             node.include(&peer, root);
         }
+        first_contact::note_response(node, equal, turn.now);
         node.apply_folds();
         if response.last {
             request_member_list(node, from, turn);
@@ -223,6 +226,7 @@ impl AntiEntropy {
 
 /// Sends the repair requests that are due, and marks peers that timed out as unresponsive.
 pub fn tick(node: &mut Node, turn: &mut Turn<'_>) {
+    first_contact::tick(node, turn.now);
     if node.repair.due().is_some_and(|at| at <= turn.now) {
         send_due_requests(node, turn);
     }
@@ -266,20 +270,20 @@ fn request_member_list(node: &mut Node, peer: &str, turn: &Turn<'_>) {
     if !node.lacks_member_list(turn.now) || node.members.list_requests >= MAX_LIST_REQUESTS {
         return;
     }
+    request_members(node, Route::One(peer.to_owned()), turn);
+}
+
+pub fn request_members(node: &mut Node, route: Route, turn: &Turn<'_>) {
     node.members.list_requests += 1;
     let want = RepairQuery::All { ranges: DotRanges::default(), members: true };
     let until_ms = turn.now.plus_ms(REQUEST_AHEAD_MS).0;
     let request = RepairRequest { session: 0, budget_bytes: node.config.repair_bytes, until_ms, query: want };
-    node.send(Route::One(peer.to_owned()), FrameBody::RepairRequest(request), Some(RESPONSE_TTL_MS), turn);
+    node.send(route, FrameBody::RepairRequest(request), Some(RESPONSE_TTL_MS), turn);
 }
 
 /// Returns the empty response for a requester whose digest equals ours.
 fn serve_equal(request: &RepairRequest) -> ServedRepair {
-    ServedRepair {
-        responses: vec![RepairResponse::of_all(request.session)],
-        only: Some(DotSet::default()),
-        requester_has_more: false,
-    }
+    ServedRepair::new(vec![RepairResponse::of_all(request.session)], Some(DotSet::default()))
 }
 
 #[cfg(test)]

@@ -82,6 +82,11 @@ impl Sealing {
         })
     }
 
+    /// Decrypts data without recording a failure, because another call handles the same data.
+    pub fn peek<'b>(&self, node: &Node, bytes: &'b [u8], destination: SealDestination) -> Option<Cow<'b, [u8]>> {
+        self.keys.open(bytes, &[destination], [&node.config.cluster, &node.name]).ok().map(|opened| opened.bytes)
+    }
+
     /// Decrypts a message from a broker queue, or returns `None` if that fails.
     pub fn unseal_received<'b>(&mut self, node: &mut Node, body: &'b [u8], turn: &Turn<'_>) -> Option<Cow<'b, [u8]>> {
         let unopened = match self.unseal(

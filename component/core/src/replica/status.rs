@@ -24,7 +24,7 @@ impl Replica {
             keys: self.node.store.visible_key_count() as u64,
             writers: self.node.store.writer_count() as u64,
             members: self.node.members.len() as u64,
-            complete: self.node.repair.is_complete(),
+            complete: self.node.repair.is_complete() && !self.node.lacks_writes(turn.now),
             incarnation: self.node.incarnation,
             host: &self.node.config.host,
             region: &self.node.config.region,
@@ -56,6 +56,7 @@ impl Replica {
                 answered: counts.repair_requests_served,
                 bootstrapping_peers: peers(false),
                 complete_peers: peers(true),
+                sharing: self.node.sharing.is_active() || self.node.loading.checkpoint.is_some(),
             },
             clocks_off: self
                 .node

@@ -23,6 +23,16 @@ pub struct PeerMissing {
     pub dots: DotSet,
     /// Whether the peer has writes or removals that are missing locally.
     pub peer_has_more: bool,
+    /// The peer's tails that are greater than the local ones.
+    pub peer_tails: Vec<WriterTail>,
+}
+
+/// A writer's greatest seen sequence number at some replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriterTail {
+    /// The abbreviated writer id, as in a sketch.
+    tag: u32,
+    seq: u64,
 }
 
 /// An index of writers by tag. It stores only writer indices, since there may be very many.
@@ -95,14 +105,17 @@ impl Store {
         let of_tag = |tag: u32| tags.of(tag);
         let own = self.sketch(theirs.symbols(), gaps);
         let difference = own.subtract(theirs).decode(|word| self.has_item(layout.item(word), &tags))?;
-        let mut missing = PeerMissing { dots: gaps.clone(), peer_has_more: false };
+        let mut missing = PeerMissing { dots: gaps.clone(), ..PeerMissing::default() };
         let mut their_tails: BTreeMap<u32, u64> = BTreeMap::new();
         for item in difference.theirs.iter().map(|word| layout.item(*word)) {
             if item.is_tail {
                 // Writers can share a tag. Keep the lowest of their last sequence numbers, which at
                 // worst sends the peer dots that it already has.
                 their_tails.entry(item.tag).and_modify(|tail| *tail = item.seq.min(*tail)).or_insert(item.seq);
-                missing.peer_has_more |= !of_tag(item.tag).any(|writer| self.tail(writer) >= item.seq);
+                if !of_tag(item.tag).any(|writer| self.tail(writer) >= item.seq) {
+                    missing.peer_has_more = true;
+                    missing.peer_tails.push(WriterTail { tag: item.tag, seq: item.seq });
+                }
             } else {
                 // The dot is live only at the peer. If we have seen it, the peer is missing its
                 // removal.
@@ -152,9 +165,7 @@ impl Store {
             let Some((low, high)) = range.span_of(writer.id()) else { continue };
             for (low, high) in writer.seen().clip(low, high).iter() {
                 description.seen.insert_span(writer.id(), low, high);
-                for live in writer.live_within(low, high) {
-                    description.live.insert(Dot { writer: writer.id(), seq: Seq(live.seq()) });
-                }
+                description.live.extend_writer(writer.id(), &writer.live_intervals(low, high));
             }
         }
         description
@@ -180,7 +191,18 @@ impl Store {
             let live = mine.live.of(writer).unwrap_or(&none);
             !their_seen.subtract(seen).is_empty() || !their_dead.intersect(live).is_empty()
         });
+        for (writer, their_seen) in theirs.seen.iter() {
+            if their_seen.max() > self.tail(writer) && !self.is_retired(writer) {
+                missing.peer_tails.push(WriterTail { tag: ShortDotLayout::WIDE.tag(writer), seq: their_seen.max() });
+            }
+        }
         missing
+    }
+
+    /// Returns whether this store has reached all of a peer's `tails`.
+    pub fn has_tails(&self, tails: &[WriterTail]) -> bool {
+        let tags = self.tags(ShortDotLayout::WIDE);
+        tails.iter().all(|tail| tags.of(tail.tag).any(|writer| self.tail(writer) >= tail.seq))
     }
 
     /// Splits `range` into consecutive, ascending subranges of about `weight` each. A live entry

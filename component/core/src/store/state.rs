@@ -165,6 +165,11 @@ impl Store {
         live.into_iter().flatten().map(LiveRef::seq)
     }
 
+    /// Returns the sequence numbers of a writer's live entries in `low..=high`.
+    pub fn live_intervals(&self, writer: WriterId, low: u64, high: u64) -> Intervals {
+        self.writers.find(writer).map(|index| self.writers.get(index).live_intervals(low, high)).unwrap_or_default()
+    }
+
     /// Returns the gaps in the causal context: unseen dots that precede a seen dot of the same
     /// writer.
     pub fn gaps(&self) -> DotSet {

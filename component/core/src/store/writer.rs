@@ -133,6 +133,16 @@ impl Writer {
         }
     }
 
+    /// Like [`Self::live_within`], but takes time by the number of intervals, not of entries.
+    pub fn live_intervals(&self, low: u64, high: u64) -> Intervals {
+        let WriterRepr::Full(full) = &self.state else {
+            return self.live_within(low, high).map(|live| (live.seq(), live.seq())).collect();
+        };
+        let mut intervals = Intervals::default();
+        full.live.slices().for_each(|entries| insert_runs(entries, low, high, &mut intervals));
+        intervals
+    }
+
     pub fn last_live(&self) -> Option<LiveRef> {
         match &self.state {
             WriterRepr::Plain { .. } | WriterRepr::Inline { .. } => self.plain_live(),
@@ -399,6 +409,23 @@ impl DoubleEndedIterator for LiveIter<'_> {
             Self::Plain(live) => live.next_back(),
             Self::Full(live) => live.next_back(),
         }
+    }
+}
+
+/// Inserts the sequence numbers of sorted entries that lie in `low..=high`.
+fn insert_runs(entries: &[LiveRef], low: u64, high: u64, intervals: &mut Intervals) {
+    let (Some(first), Some(last)) = (entries.first().map(|it| it.seq()), entries.last().map(|it| it.seq())) else {
+        return;
+    };
+    if last < low || first > high {
+        return;
+    }
+    if last - first + 1 == entries.len() as u64 {
+        intervals.insert_span(first.max(low), last.min(high));
+    } else {
+        let (older, newer) = entries.split_at(entries.len() / 2);
+        insert_runs(older, low, high, intervals);
+        insert_runs(newer, low, high, intervals);
     }
 }
 

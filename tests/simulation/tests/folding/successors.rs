@@ -59,7 +59,7 @@ fn a_token_stays_short_and_covers_all_writes_of_its_client() {
         match nth {
             ..30 => assert_eq!(read(reader), 503, "after {nth} writes"),
             30 => harness.cluster.publish_filter = None,
-            60.. => assert_eq!(read(reader), 200),
+            60.. => assert_eq!(read(reader), 200, "after {nth} writes"),
             _ => {}
         }
     }

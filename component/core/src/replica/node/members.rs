@@ -171,6 +171,8 @@ impl Node {
     /// Notes that this replica includes the state that a peer had at this digest.
     pub fn include(&mut self, peer: &str, root: Digest) {
         self.members.include(peer, root);
+        self.missing.dismiss(peer);
+        self.repair.cancel_comparison(peer);
         self.inbox_check.include(peer, self.members.get(peer).is_some_and(|member| member.complete));
     }
 

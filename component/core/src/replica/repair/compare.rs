@@ -1,19 +1,27 @@
 //! Compares the state digests of peers with the local digest, and schedules a repair if they
 //! differ.
 
+use super::first_contact;
 use crate::ids::digest::Digest;
 use crate::replica::node::Node;
 use crate::replica::node::members::FrameSender;
+use crate::store::WriterTail;
 use crate::time::{Timestamp, Turn};
 
 /// The time allowed for a write to be relayed by the combiner, in addition to its batching
 /// interval.
 const SHARE_MS: u32 = 5_000;
+/// The time allowed for a new peer to turn out to be a sibling.
+const SIBLING_MS: u32 = 2_000;
 
 pub fn with_peer(node: &mut Node, sender: FrameSender<'_>, turn: &mut Turn<'_>) {
     let (from, FrameSender { complete, root, .. }) = (sender.name(), sender);
     if root == Digest::STILL_LOADING {
         return;
+    }
+    let are_siblings_busy = turn.now < node.siblings_busy_until;
+    if !are_siblings_busy {
+        first_contact::note_digest(node, sender, turn.now);
     }
     if root == node.store.root() {
         node.include(from, root);
@@ -26,7 +34,7 @@ pub fn with_peer(node: &mut Node, sender: FrameSender<'_>, turn: &mut Turn<'_>) 
     } else if node.members.included(from) == Some(root) {
         node.include(from, root);
     } else if node.overlay.is_none() && (complete || !node.repair.is_complete()) {
-        node.repair.suspect(from, turn);
+        node.repair.suspect_after(from, if are_siblings_busy { SIBLING_MS } else { 0 }, turn);
     }
 }
 
@@ -60,7 +68,8 @@ pub fn agrees_with(node: &Node, name: &str) -> Option<bool> {
 }
 
 /// Schedules a repair with a peer whose request showed that it has writes that are missing here.
-pub fn schedule_repair_with(node: &mut Node, sender: FrameSender<'_>, turn: &mut Turn<'_>) {
+pub fn schedule_repair_with(node: &mut Node, sender: FrameSender<'_>, tails: Vec<WriterTail>, turn: &mut Turn<'_>) {
+    first_contact::note_more(node, sender, tails, turn.now);
     let (from, FrameSender { complete, root, .. }) = (sender.name(), sender);
     // An overlay neighbour will send the writes on its link, so no repair is needed.
     if !node.overlay.as_ref().is_some_and(|overlay| overlay.has(from)) {

@@ -57,7 +57,7 @@ impl AntiEntropy {
         turn: &mut Turn<'_>,
     ) {
         if difference.peer_has_more {
-            return compare::schedule_repair_with(node, from, turn);
+            return compare::schedule_repair_with(node, from, Vec::new(), turn);
         }
         if !difference.removed_there.is_empty() {
             // Applying the requester's removals is safe. It has no writes that are missing here, so
