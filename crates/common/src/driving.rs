@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::http::HostError;
 use crate::http::confirm::{BrokerWait, ConfirmRules, Confirmation};
 use crate::http::wait::{WaitOptions, is_not_yet, is_read};
-use crate::short::{may_be_stale, reads_data};
+use crate::short::{is_sharing, may_be_stale, reads_data};
 
 /// Why a bucket that responds does not take a write in time.
 pub const OVERLOADED: &str = "more replicas are writing than one bucket can serve; for this rate of writes, use a \
@@ -124,5 +124,6 @@ pub fn overload_error<H: Host>(driver: &Driver<H>, now: Now) -> Option<HostError
 /// Completes `Task::CountUnsent`, given the replica's `/v1/status`.
 pub fn report_unsent<H: Host>(driver: &mut Driver<H>, status: &Value, now: Now) {
     driver.peers(PeerStatus::from_fields(|at| status.pointer(at)?.as_u64(), |at| status.pointer(at)?.as_bool()), now);
+    driver.sharing(is_sharing(status), now);
     driver.unsent(usize::try_from(status["unsettled"].as_u64().unwrap_or(0)).unwrap_or(usize::MAX), now);
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use dayfly_driver::ShortPolicy;
+use dayfly_driver::{Driver, Host, Now, ShortPolicy};
 use serde_json::Value;
 
 use crate::http::wait::{WaitOptions, is_read};
@@ -82,8 +82,22 @@ pub fn may_be_stale(method: &str, path: &str, headers: &[(String, String)]) -> b
     reads_data(method, path) && path != "/v1/watch" && !waits.stream && !waits.is_fresh
 }
 
-/// Returns whether a `/v1/status` document shows a trigger that still has to run.
-pub fn has_due_triggers(status: &Value) -> bool {
+/// Ends a short invocation, given the `/v1/status` of a replica that is awake.
+pub fn finish_invocation<H: Host>(driver: &mut Driver<H>, status: Option<&Value>, now: Now) {
+    driver.sharing(status.is_some_and(is_sharing), now);
+    driver.finish_invocation(status.is_some_and(has_due_triggers), now);
+}
+
+/// Returns whether a `/v1/status` document shows work that no other replica may do.
+pub fn has_urgent_work(status: &Value) -> bool {
+    has_due_triggers(status) || is_sharing(status)
+}
+
+pub(crate) fn is_sharing(status: &Value) -> bool {
+    status["repair"]["sharing"] == true
+}
+
+fn has_due_triggers(status: &Value) -> bool {
     status["triggers"]["due"].as_u64() > Some(0)
 }
 

@@ -428,9 +428,8 @@ impl EventLoop {
                 self.waiting.push(done);
             }
             LoopCommand::Finish { done } => {
-                let has_due_triggers =
-                    self.component.driver.is_awake() && short::has_due_triggers(&self.component.status()?);
-                self.component.driver.finish_invocation(has_due_triggers, clock.now());
+                let status = self.component.driver.is_awake().then(|| self.component.status()).transpose()?;
+                short::finish_invocation(&mut self.component.driver, status.as_ref(), clock.now());
                 self.finishing.push(done);
             }
             command if self.component.driver.is_draining() => {

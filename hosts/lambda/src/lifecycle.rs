@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use dayfly_common::short::has_due_triggers;
+use dayfly_common::short::has_urgent_work;
 use dayfly_driver::GRANT_MARGIN_MS;
 use dayfly_engine::contract::{Request, Response};
 use dayfly_engine::{
@@ -96,14 +96,14 @@ impl RunningReplica {
     }
 
     /// Keeps the replica awake while a trigger (an action that fires when a value reaches a
-    /// threshold) is due or is calling its webhook. This postpones the scheduled freeze, so the
-    /// caller must freeze the replica afterwards.
+    /// threshold) is due or is calling its webhook, or a peer fetches data that only this replica
+    /// has. This postpones the scheduled freeze, so the caller must freeze the replica afterwards.
     pub async fn finish_triggers(&self, deadline: Instant) {
         let last = deadline.checked_sub(Duration::from_millis(DEADLINE_MARGIN_MS)).unwrap_or(deadline);
         let left = TRIGGERS_MAX.min(last.saturating_duration_since(Instant::now()));
         let mut is_prolonged = false;
         let finished = async {
-            while has_due_triggers(&self.status().await) && !self.replica.report().quiet {
+            while has_urgent_work(&self.status().await) && !self.replica.report().quiet {
                 if !std::mem::replace(&mut is_prolonged, true) {
                     self.replica.grant(Grant { until_ms: now_ms() + left.as_millis() as u64, quiet_ms: None }).await;
                 }

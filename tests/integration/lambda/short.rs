@@ -5,6 +5,7 @@ use std::net::ToSocketAddrs;
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::TestRequest;
 use dayfly_engine::{AmqpConfig, amqp};
+use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::await_that;
 use dayfly_test_support::throttle::OutageProxy;
 use dayfly_tests::counter::CounterFunction::{self, Layer, Npm, NpmUnwrapped};
@@ -150,5 +151,54 @@ fn trigger_fires_in_the_invocation_that_reaches_its_threshold() -> Result<()> {
     function.post(PATH, &json!({"increment": 1}))?.value()?;
     // This read does not wake the replica, so it gives the trigger no time.
     assert_eq!(function.get("/v1/data/gcounter/fired")?.value()?, 1);
+    Ok(())
+}
+
+/// Checks that one invocation gives a node the write that the function made before the node started.
+fn check_later_node(function: &SimulatedFunction, cluster: &str, invoke: impl Fn() -> Result<()>) -> Result<()> {
+    function.await_frozen()?;
+    let node = NodeProcess::start(cluster, "node", &[])?;
+    node.await_ready()?;
+    invoke()?;
+    function.await_frozen()?;
+    await_that("the node has the write", || Ok(node.client()?.get(PATH)?.json()?["value"] == 1))?;
+    node.leave()
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
+fn next_invocation_gives_a_later_node_the_only_copy() -> Result<()> {
+    for kind in [Layer, Npm, NpmUnwrapped] {
+        let cluster = fresh_cluster("short");
+        let function = SimulatedFunction::start_code(&kind.code()?, &cluster, &[])?;
+        call(&function, json!({"op": "write"}))?;
+        let read = || call(&function, json!({"op": "read"})).map(drop);
+        check_later_node(&function, &cluster, read).with_context(|| format!("{kind:?}"))?;
+    }
+    for linger in ["quiet", "confirmed", "0"] {
+        let cluster = fresh_cluster("short");
+        let function = SimulatedFunction::start(&cluster, &[("DAYFLY_LINGER", linger)])?;
+        function.post(PATH, &json!({"increment": 1}))?.value()?;
+        check_later_node(&function, &cluster, || function.get(PATH).map(drop)).context(linger)?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
+fn cold_start_gives_a_node_what_only_the_checkpoint_has() -> Result<()> {
+    for kind in [Layer, Npm] {
+        let (cluster, data) = (fresh_cluster("short"), ScratchPath::new("short"));
+        let variables = [("DAYFLY_DATA", data.to_str().context("a path")?), ("DAYFLY_FILL_SECONDS", "30")];
+        let first = SimulatedFunction::start_code(&kind.code()?, &cluster, &variables)?;
+        call(&first, json!({"op": "write"}))?;
+        first.kill()?;
+        let node = NodeProcess::start(&cluster, "node", &[])?;
+        node.await_ready()?;
+        let second = SimulatedFunction::start_code(&kind.code()?, &cluster, &variables)?;
+        assert_eq!(call(&second, json!({"op": "read"}))?, json!({"value": 1}), "{kind:?}");
+        await_that("the node has the write", || Ok(node.client()?.get(PATH)?.json()?["value"] == 1))?;
+        node.leave()?;
+    }
     Ok(())
 }

@@ -28,6 +28,8 @@ const MAINTENANCE_MIN: Duration = Duration::from_millis(500);
 const ROUTINE_MAX: Duration = Duration::from_secs(2);
 /// Time limit for known work after one invocation. It is enough for a webhook call.
 const URGENT_MAX: Duration = Duration::from_secs(15);
+/// How often a replica that stays awake to share its data checks whether it still must.
+const SHARING_CHECK: Duration = Duration::from_millis(50);
 /// How long the suspend waits for a broker that makes no progress.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -67,6 +69,8 @@ pub(super) struct ShortState {
     maintained: (u32, Duration),
     /// Whether there is work that cannot wait for routine maintenance.
     has_urgent_work: bool,
+    /// When to read the status again, while a peer fetches data that only this replica has.
+    sharing_check_at: Option<Duration>,
     /// Whether the replica may have made writes that are not in a checkpoint.
     needs_save: bool,
     /// Whether the current connection consumes the shared `anyone` queue.
@@ -126,6 +130,10 @@ impl ShortState {
         self.has_urgent_work = true;
     }
 
+    pub(super) fn take_sharing_check(&mut self, now: Now) -> bool {
+        self.sharing_check_at.take_if(|at| *at <= now.wall).is_some()
+    }
+
     pub(super) fn note_final_save(&mut self, is_stored: bool) {
         self.needs_save = !is_stored;
     }
@@ -175,6 +183,7 @@ impl<H: Host> Driver<H> {
             synced_at: None,
             maintained: (0, now.wall),
             has_urgent_work: false,
+            sharing_check_at: None,
             needs_save: true,
             consumes_anyone: false,
         }));
@@ -192,6 +201,15 @@ impl<H: Host> Driver<H> {
         let Some(short) = &mut self.short else { return };
         short.close(now);
         short.has_urgent_work |= has_due_triggers && is_awake;
+    }
+
+    /// Reports `repair.sharing` of the replica's status, which postpones the suspend. Call this
+    /// before [`Driver::finish_invocation`], and for each [`crate::Task::CountUnsent`].
+    pub fn sharing(&mut self, is_sharing: bool, now: Now) {
+        let is_awake = self.is_awake();
+        if let Some(short) = &mut self.short {
+            short.sharing_check_at = (is_sharing && is_awake).then(|| now.wall + SHARING_CHECK);
+        }
     }
 
     /// Queues a request that writes nothing. If it `may_be_stale` and the replica
@@ -316,9 +334,10 @@ impl<H: Host> Driver<H> {
     fn suspend_at(&self) -> Option<Duration> {
         let short = self.short.as_ref()?;
         let finished_at = short.finished_at.filter(|_| self.requests.is_empty() && self.parked.len() == 0)?;
+        let is_urgent = short.has_urgent_work || short.sharing_check_at.is_some() || self.is_compacting();
         let at = if !self.is_linked() {
             Duration::ZERO
-        } else if !self.is_current() || short.has_urgent_work || self.is_compacting() {
+        } else if !self.is_current() || is_urgent {
             finished_at + URGENT_MAX
         } else if short.is_maintenance_due(finished_at) {
             finished_at + ROUTINE_MAX
@@ -335,6 +354,7 @@ impl<H: Host> Driver<H> {
         let times = [
             self.suspend_at(),
             short.renew_at,
+            short.sharing_check_at,
             pause.map(|backlog| backlog.progress_at + BACKLOG_PAUSE),
             self.awaits_backlog(now).then(|| short.backlog_deadline()),
             Some(short.linked_at + MAINTENANCE_MIN).filter(|at| *at > now.wall),

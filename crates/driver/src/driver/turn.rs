@@ -346,6 +346,9 @@ impl<H: Host> Driver<H> {
             }
             return if self.finish_handover(now) { Restart } else { EndTurn };
         }
+        if self.short.as_mut().is_some_and(|short| short.take_sharing_check(now)) {
+            return More(Task::CountUnsent);
+        }
         if self.is_short() && self.advance_short(now) {
             return Restart;
         }

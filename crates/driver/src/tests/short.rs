@@ -176,3 +176,16 @@ fn invocation_that_begins_during_the_suspend_is_served() {
     assert_eq!(rig.settle(1, BrokerOutcome::Confirmed).last().unwrap(), "connect");
     assert!(rig.attach(0));
 }
+
+#[test]
+fn stays_awake_while_a_peer_fetches_its_data() {
+    let mut rig = Rig::short(None);
+    rig.invoke_read();
+    rig.attach(0);
+    rig.driver.sharing(true, rig.now());
+    assert!(rig.finish(false).is_empty());
+    assert_eq!(rig.driver.due(rig.now()), Some(rig.now().steady + Duration::from_millis(50)));
+    // The rig does not report `sharing` again, as if the peer had finished.
+    rig.now_ms += 50;
+    assert_eq!(rig.turn(), [&["count unsent"], &SUSPENDS[..]].concat());
+}
