@@ -25,7 +25,8 @@ impl Argument {
 /// A list of named queue or consumer arguments.
 pub type Arguments = Vec<(&'static str, Argument)>;
 
-/// The declaration of a queue. All queues are durable, and neither exclusive nor auto-delete.
+/// The declaration of a queue. All but the inbox of a Spin instance are durable, and neither
+/// exclusive nor auto-delete.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Queue {
     /// The queue's name on the broker.

@@ -94,6 +94,9 @@ const CHANNELS: usize = 3;
 /// frame. Larger bodies are split across frames.
 const FRAME_BYTES_MAX: usize = 128 << 10;
 
+/// The prefix of the `message-id` of a broadcast whose writes are stored.
+const STORED_WITH: &str = "stored-";
+
 /// The AMQP reply code for a normal close.
 const SUCCESS: u16 = 200;
 
@@ -108,6 +111,8 @@ pub struct AmqpSession {
     hints: Hints,
     /// Whether an earlier session declared the inbox. If it is gone, the log may have lost data too.
     expects_inbox: bool,
+    /// See [`LinkSettings::has_exclusive_inbox`].
+    has_exclusive_inbox: bool,
     /// Whether the consuming channel was reopened on suspending, with its prefetch count set, and
     /// has had no consumers since.
     has_spare_channel: bool,
@@ -164,6 +169,7 @@ impl AmqpSession {
         Self {
             hints: HINTS,
             expects_inbox: false,
+            has_exclusive_inbox: false,
             has_spare_channel: false,
             inbox: options.names.inbox(&options.name),
             now_ms,

@@ -1,42 +1,46 @@
 //! Checkpoint storage in a key-value store, for the host runtime.
 //!
-//! Several instances share the store, and it has no compare-and-set. Values are therefore never
-//! overwritten. Each holds CRDT state, so values can be loaded and joined in any order.
+//! Several instances may share the store. Values are therefore never overwritten. Each holds CRDT
+//! state, so values can be loaded and joined in any order.
 //!
-//! | key | value |
+//! | key after `dayfly:CLUSTER:` | value |
 //! |---|---|
-//! | `dayfly:CLUSTER:state:STAMP-delta` | a bundle of journal deltas, stored before a response reveals them |
-//! | `dayfly:CLUSTER:state:STAMP` | a bundle of checkpoint parts, which replaces earlier values |
-//! | `dayfly:CLUSTER:write:STAMP` | a frame of writes, which older versions stored instead of a delta |
+//! | `state:STAMP-delta` | a bundle of journal deltas, stored before a response reveals them |
+//! | `state:STAMP` | a bundle of checkpoint parts |
+//! | `state:PASS-pass-CURSOR_STAMP` | the same, from one step of a [pass](shared) |
+//! | `plan:PASS` | the keys that an unfinished pass replaces, one per line |
+//! | `lock:TIME-STAMP` | nothing; an instance is compacting |
+//! | `write:STAMP` | a frame of writes, which older versions stored instead of a delta |
 //!
-//! Older versions read a delta as an ordinary bundle, so they can share a store with this version.
-//! They used `/` as the key separator, which some stores reject. Such keys are still loaded and
-//! compacted.
+//! Older versions read each `state` value as an ordinary bundle and ignore plans and locks, so they
+//! can share a store with this version. They used `/` as the key separator, which some stores
+//! reject. Such keys are still loaded and compacted.
 //!
-//! [`compaction`] decides which bundles a checkpoint replaces.
+//! A replica with a store of its own compacts with each checkpoint, as [`compaction`] decides.
+//! [`shared`] compacts a store that several instances use.
 
 pub mod bundle;
 pub mod compaction;
+mod keys;
+pub mod shared;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::future::Future;
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::{Future, poll_fn};
+use std::task::Poll;
 
-use futures_util::future::try_join_all;
+use futures_util::FutureExt;
+use futures_util::future::maybe_done;
 
 pub use bundle::{BUNDLE_BYTES_MAX, BundlePart};
 use compaction::{Blob, Compaction, LiveState, Rewrite, Tuning, Writers, writers_of};
+use keys::{KeyKind, StoreKeys};
 
-/// The current key separator, and the legacy one that is still read.
-const SEPARATORS: [char; 2] = [':', '/'];
-/// The key suffix that marks a delta.
-const DELTA_SUFFIX: &str = "-delta";
 /// How many individually stored writes (deltas, or replication messages from older versions) may
-/// accumulate before a checkpoint replaces them.
+/// accumulate before they are compacted.
 pub const WRITES_MAX: usize = 32;
-/// How many values a load reads at once. Above 30, `try_join_all` needs wakers, which the runtime's
-/// backend does not use.
-const READS_MAX: usize = 16;
+/// How many values are read or deleted at once. A host may combine them into one call.
+const BATCH_MAX: usize = 256;
 
 /// An asynchronous key-value store. Errors are human-readable messages.
 pub trait KeyValueBackend {
@@ -58,27 +62,68 @@ pub struct SavedParts {
     pub parts: Vec<BundlePart>,
 }
 
+/// The part of a delta's key that identifies it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeltaStamp(pub String);
+
+impl DeltaStamp {
+    /// Returns the id of the instance that stored the delta.
+    pub fn instance(&self) -> &str {
+        self.0.split('-').next().unwrap_or_default()
+    }
+
+    /// Returns whether that instance's replica had finished bootstrapping.
+    pub fn is_from_complete_replica(&self) -> bool {
+        self.0.ends_with(keys::COMPLETE_MARK)
+    }
+}
+
 /// One instance's handle to a cluster's checkpoints in a shared key-value store.
 pub struct KeyValueCheckpoints<V> {
     values: V,
-    cluster: String,
+    keys: StoreKeys,
     /// A unique instance id, which keeps this instance's keys distinct from all others.
     instance: String,
     next: Cell<u64>,
     /// The stored values whose content this instance has merged into its state. Only these may be
     /// deleted, because only their data is in this instance's checkpoints.
     known: RefCell<BTreeMap<String, KnownValue>>,
+    /// The values that are corrupt, or that the component rejected. They are never deleted.
+    preserved: RefCell<BTreeSet<String>>,
+    /// The size of the latest finished pass that this instance has loaded or written.
+    base_bytes: Cell<usize>,
     /// The component's state version at the last checkpoint.
     version: Cell<u64>,
     /// Whether the next checkpoint must rewrite the whole state.
     replaces_all: Cell<bool>,
 }
 
+#[derive(Default)]
 struct KnownValue {
     bytes: usize,
     /// The ids of the writers whose data the value contains, if the value is part of a checkpoint.
     /// `None` for a delta, or for a replication message stored by an older version.
     writers: Option<Writers>,
+    /// The contents of a delta that is small enough to be merged.
+    chunks: Option<Vec<Vec<u8>>>,
+    /// The keys that a plan lists.
+    planned: Vec<String>,
+}
+
+impl KnownValue {
+    fn of_checkpoint(parts: &[BundlePart]) -> Self {
+        Self { bytes: bundle::encoded_bytes(parts), writers: Some(writers_of(parts)), ..Self::default() }
+    }
+
+    fn of_delta(parts: &[BundlePart]) -> Self {
+        let bytes = bundle::encoded_bytes(parts);
+        let chunks = (bytes < shared::MERGEABLE_BYTES).then(|| parts.iter().map(|part| part.chunk.clone()).collect());
+        Self { bytes, chunks, ..Self::default() }
+    }
+
+    fn of_plan(value: &[u8]) -> Self {
+        Self { planned: String::from_utf8_lossy(value).lines().map(str::to_owned).collect(), ..Self::default() }
+    }
 }
 
 /// The data that was loaded from the key-value store.
@@ -101,10 +146,12 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     pub fn new(values: V, cluster: &str, instance: &str) -> Self {
         Self {
             values,
-            cluster: cluster.to_owned(),
+            keys: StoreKeys::new(cluster),
             instance: instance.to_owned(),
             next: Cell::new(0),
             known: RefCell::default(),
+            preserved: RefCell::default(),
+            base_bytes: Cell::new(0),
             version: Cell::new(0),
             replaces_all: Cell::new(false),
         }
@@ -116,53 +163,89 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     /// Fails if the store does. Partial results are discarded, so call `load` again.
     pub async fn load(&self) -> Result<LoadedValues, String> {
         self.known.borrow_mut().clear();
+        self.preserved.borrow_mut().clear();
+        self.load_new().await
+    }
+
+    /// Like [`Self::load`], but skips the values that this instance has read or written.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn load_new(&self) -> Result<LoadedValues, String> {
         let mut loaded = LoadedValues::default();
         // Add values to `known` only on success. Otherwise a later compaction could delete data
         // that the caller never merged.
         let mut read = BTreeMap::new();
-        loop {
-            let mut gone = false;
+        let mut is_whole = false;
+        while !std::mem::replace(&mut is_whole, true) {
             let mut keys = self.values.keys().await?;
-            keys.retain(|key| self.is_write(key).is_some() && !read.contains_key(key) && !loaded.broken.contains(key));
-            let mut values = Vec::new();
-            for keys in keys.chunks(READS_MAX) {
-                values.extend(try_join_all(keys.iter().map(|key| self.values.get(key))).await?);
-            }
-            for (key, value) in keys.into_iter().zip(values) {
-                // A listed key that is now missing was compacted. Its replacement was stored before
-                // the deletion, so listing again finds it.
-                let Some(value) = value else {
-                    gone = true;
-                    continue;
-                };
-                let bytes = value.len();
-                if self.is_write(&key) == Some(true) {
-                    loaded.writes.push(value);
-                    read.insert(key, KnownValue { bytes, writers: None });
-                } else if let Some(parts) = bundle::decode(&value) {
-                    let is_delta = key.ends_with(DELTA_SUFFIX);
-                    let writers = (!is_delta).then(|| writers_of(&parts));
-                    let chunks = if is_delta { &mut loaded.deltas } else { &mut loaded.parts };
-                    chunks.extend(parts.into_iter().map(|part| (key.clone(), part.chunk)));
-                    read.insert(key, KnownValue { bytes, writers });
-                } else {
-                    loaded.broken.push(key);
+            keys.retain(|key| !matches!(self.keys.kind(key), None | Some(KeyKind::Lock { .. })));
+            keys.retain(|key| !self.has_read(key) && !read.contains_key(key) && !loaded.broken.contains(key));
+            for keys in keys.chunks(BATCH_MAX) {
+                for (key, value) in keys.iter().zip(join_all(keys.iter().map(|key| self.values.get(key))).await?) {
+                    // A listed key that is now missing was compacted. Its replacement was stored
+                    // before the deletion, so listing again finds it.
+                    is_whole &= value.is_some();
+                    let known = value.and_then(|value| self.decode(key, value, &mut loaded));
+                    read.extend(known.map(|known| (key.clone(), known)));
                 }
             }
-            if !gone {
-                self.known.borrow_mut().append(&mut read);
-                return Ok(loaded);
-            }
         }
+        self.known.borrow_mut().append(&mut read);
+        self.preserved.borrow_mut().extend(loaded.broken.iter().cloned());
+        self.measure_base();
+        Ok(loaded)
+    }
+
+    /// Adds a value to `loaded`. Returns `None` if it is corrupt.
+    fn decode(&self, key: &str, value: Vec<u8>, loaded: &mut LoadedValues) -> Option<KnownValue> {
+        let kind = self.keys.kind(key)?;
+        if let KeyKind::Plan { .. } = kind {
+            return Some(KnownValue::of_plan(&value));
+        }
+        if kind == KeyKind::Write {
+            let bytes = value.len();
+            loaded.writes.push(value);
+            return Some(KnownValue { bytes, ..KnownValue::default() });
+        }
+        let Some(parts) = bundle::decode(&value) else {
+            loaded.broken.push(key.to_owned());
+            return None;
+        };
+        let (known, chunks) = match kind {
+            KeyKind::Delta => (KnownValue::of_delta(&parts), &mut loaded.deltas),
+            _ => (KnownValue::of_checkpoint(&parts), &mut loaded.parts),
+        };
+        chunks.extend(parts.into_iter().map(|part| (key.to_owned(), part.chunk)));
+        Some(known)
+    }
+
+    fn has_read(&self, key: &str) -> bool {
+        self.known.borrow().contains_key(key) || self.preserved.borrow().contains(key)
+    }
+
+    /// Returns the stamps of the deltas that were loaded.
+    pub fn stamps(&self, loaded: &LoadedValues) -> Vec<DeltaStamp> {
+        let keys = BTreeSet::from_iter(loaded.deltas.iter().map(|(key, _)| key));
+        keys.into_iter().filter_map(|key| Some(DeltaStamp(self.keys.stamp_of_delta(key)?.to_owned()))).collect()
+    }
+
+    /// Returns whether the store has the delta with this stamp.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn has_delta(&self, DeltaStamp(stamp): &DeltaStamp) -> Result<bool, String> {
+        Ok(self.values.get(&self.keys.delta(stamp)).await?.is_some())
     }
 
     /// Prevents compaction from deleting the value at `key`. Call this when the component rejects
     /// part of the value, which may come from a newer version.
     pub fn preserve(&self, key: &str) {
         self.known.borrow_mut().remove(key);
+        self.preserved.borrow_mut().insert(key.to_owned());
     }
 
-    /// Makes the next [`Self::bundle`] rewrite the whole state, for example after a key rotation.
+    /// Makes the next compaction rewrite the whole state, for example after a key rotation.
     pub fn replace_all(&self) {
         self.replaces_all.set(true);
     }
@@ -175,15 +258,47 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     }
 
     /// Atomically stores the changes that the component's `journal.take` returned, as one value.
+    /// Returns its stamp, which records whether the replica `is_complete`.
     ///
     /// # Errors
     /// Fails if the store returns an error. The value may have been stored anyway.
-    pub async fn store_delta(&self, parts: Vec<BundlePart>) -> Result<(), String> {
-        let (key, mut value) = (self.fresh_key("state") + DELTA_SUFFIX, Vec::new());
+    pub async fn store_delta(&self, parts: Vec<BundlePart>, is_complete: bool) -> Result<DeltaStamp, String> {
+        let stamp = self.fresh_stamp() + if is_complete { keys::COMPLETE_MARK } else { "" };
+        let (known, mut value) = (KnownValue::of_delta(&parts), Vec::new());
         bundle::encode_whole(&mut value, parts);
-        let bytes = value.len();
-        self.values.set(&key, value).await?;
-        self.known.borrow_mut().insert(key, KnownValue { bytes, writers: None });
+        self.values.set(&self.keys.delta(&stamp), value).await?;
+        self.known.borrow_mut().insert(self.keys.delta(&stamp), known);
+        Ok(DeltaStamp(stamp))
+    }
+
+    /// Stores the parts that have changed since the last checkpoint, and deletes nothing. `save`
+    /// calls the component's `checkpoint.save`.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn store_changes(&self, save: impl FnOnce(u64) -> SavedParts) -> Result<(), String> {
+        self.store_parts(save(self.version.get())).await.map(drop)
+    }
+
+    /// Stores a checkpoint, and returns its size.
+    async fn store_parts(&self, SavedParts { version, parts }: SavedParts) -> Result<usize, String> {
+        let mut stored = 0;
+        for bundle in bundle::encode(parts.into_iter()) {
+            let key = self.keys.checkpoint(&self.fresh_stamp());
+            let (bytes, writers) = (bundle.bytes.len(), Some(bundle.writers));
+            self.values.set(&key, bundle.bytes).await?;
+            self.known.borrow_mut().insert(key, KnownValue { bytes, writers, ..KnownValue::default() });
+            stored += bytes;
+        }
+        self.version.set(version);
+        Ok(stored)
+    }
+
+    async fn delete_all(&self, keys: &[String]) -> Result<(), String> {
+        for keys in keys.chunks(BATCH_MAX) {
+            join_all(keys.iter().map(|key| self.values.delete(key))).await?;
+            keys.iter().for_each(|key| drop(self.known.borrow_mut().remove(key)));
+        }
         Ok(())
     }
 
@@ -223,19 +338,8 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         let unsaved_bytes = changed.parts.iter().map(BundlePart::stored_bytes).sum();
         let (rewrite, merged) = self.plan(&LiveState { part_bytes: &part_bytes, unsaved_bytes, retired: &outdated });
         let parts = rewrite.select(parts, changed.parts.into_iter().map(|part| part.key));
-        let mut stored = 0;
-        for bundle in bundle::encode(parts.into_iter()) {
-            let key = self.fresh_key("state");
-            let (bytes, writers) = (bundle.bytes.len(), Some(bundle.writers));
-            self.values.set(&key, bundle.bytes).await?;
-            self.known.borrow_mut().insert(key, KnownValue { bytes, writers });
-            stored += bytes;
-        }
-        self.version.set(version);
-        for key in merged {
-            self.values.delete(&key).await?;
-            self.known.borrow_mut().remove(&key);
-        }
+        let stored = self.store_parts(SavedParts { version, parts }).await?;
+        self.delete_all(&merged).await?;
         self.replaces_all.set(false);
         Ok(stored)
     }
@@ -256,22 +360,21 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         (rewrite, replaced)
     }
 
-    fn fresh_key(&self, kind: &str) -> String {
-        let number = self.next.replace(self.next.get() + 1);
-        let [separator, _] = SEPARATORS;
-        format!("{}{}-{number:x}", self.prefix(kind, separator), self.instance)
+    fn fresh_stamp(&self) -> String {
+        format!("{}-{:x}", self.instance, self.next.replace(self.next.get() + 1))
     }
+}
 
-    fn prefix(&self, kind: &str, separator: char) -> String {
-        format!("dayfly{separator}{}{separator}{kind}{separator}", self.cluster)
-    }
-
-    /// Classifies a store key: `Some(true)` for a replication message stored by an older Dayfly
-    /// version, `Some(false)` for a checkpoint or delta, and `None` for a key that does not belong
-    /// to this cluster.
-    fn is_write(&self, key: &str) -> Option<bool> {
-        let has_prefix =
-            |kind: &str| SEPARATORS.iter().any(|separator| key.starts_with(&self.prefix(kind, *separator)));
-        if has_prefix("write") { Some(true) } else { has_prefix("state").then_some(false) }
-    }
+/// Runs operations concurrently. Unlike `try_join_all`, it polls all of them every time, because
+/// the runtime's backend uses no wakers.
+async fn join_all<T>(
+    operations: impl Iterator<Item = impl Future<Output = Result<T, String>>>,
+) -> Result<Vec<T>, String> {
+    let mut operations: Vec<_> = operations.map(|operation| Box::pin(maybe_done(operation))).collect();
+    poll_fn(|context| {
+        let pending = operations.iter_mut().map(|it| it.poll_unpin(context)).filter(Poll::is_pending);
+        if pending.count() == 0 { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+    operations.iter_mut().filter_map(|it| it.as_mut().take_output()).collect()
 }

@@ -4,6 +4,8 @@
 //! The component is modeled as a set of dots that are live or removed, where removal wins on a
 //! join. As in the real component, each instance splits its state into parts differently.
 
+mod shared;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -195,7 +197,7 @@ async fn live(store: MockKeyValueStore, acknowledged: Rc<RefCell<Dots>>, number:
                     write.insert(live[draw(live.len() as u64) as usize], false);
                 }
                 component.join(&write);
-                if checkpoints.store_delta(delta(&write)).await.is_ok() {
+                if checkpoints.store_delta(delta(&write), true).await.is_ok() {
                     join(&mut acknowledged.borrow_mut(), &write);
                 }
             }
@@ -218,32 +220,44 @@ proptest! {
     /// At any moment, a new instance must load every acknowledged write.
     #[test]
     fn acknowledged_writes_are_never_lost(seed in any::<u64>(), fails in any::<bool>()) {
-        let rng = Rc::new(RefCell::new(Rng::new(seed)));
-        let store = MockKeyValueStore { values: Rc::default(), rng: Rc::clone(&rng), fails };
-        let acknowledged = Rc::new(RefCell::new(Dots::new()));
-        let mut tasks: Vec<Pin<Box<dyn Future<Output = ()>>>> = Vec::new();
-        let mut started = 0;
-        // Values are never overwritten, so the stored state changes only with the keys.
-        let (mut keys, mut state) = (Vec::new(), Dots::new());
-        while started < 20 || !tasks.is_empty() {
-            let draw = |bound| rng.borrow_mut().below(bound);
-            if started < 20 && (tasks.is_empty() || (tasks.len() < 4 && draw(20) == 0)) {
-                started += 1;
-                tasks.push(Box::pin(live(store.clone(), Rc::clone(&acknowledged), started)));
-            }
-            let index = draw(tasks.len() as u64) as usize;
-            let ended = tasks[index].as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
-            // Also kill instances at random await points.
-            if ended || draw(400) == 0 {
-                drop(tasks.swap_remove(index));
-            }
-            if !store.values.borrow().keys().eq(&keys) {
-                keys = store.values.borrow().keys().cloned().collect();
-                state = state_of(&store);
-            }
-            prop_assert_eq!(missing_dots(&state, &acknowledged.borrow()), vec![]);
-        }
+        check_interleavings(seed, fails, |store, acknowledged, number| Box::pin(live(store, acknowledged, number)))?;
     }
+}
+
+type Instance = Pin<Box<dyn Future<Output = ()>>>;
+
+/// Runs instances in random order, kills some, and checks the store after each of its changes.
+fn check_interleavings(
+    seed: u64,
+    fails: bool,
+    start: impl Fn(MockKeyValueStore, Rc<RefCell<Dots>>, u8) -> Instance,
+) -> Result<(), TestCaseError> {
+    let rng = Rc::new(RefCell::new(Rng::new(seed)));
+    let store = MockKeyValueStore { values: Rc::default(), rng: Rc::clone(&rng), fails };
+    let acknowledged = Rc::new(RefCell::new(Dots::new()));
+    let mut tasks: Vec<Instance> = Vec::new();
+    let mut started = 0;
+    // Values are never overwritten, so the stored state changes only with the keys.
+    let (mut keys, mut state) = (Vec::new(), Dots::new());
+    while started < 20 || !tasks.is_empty() {
+        let draw = |bound| rng.borrow_mut().below(bound);
+        if started < 20 && (tasks.is_empty() || (tasks.len() < 4 && draw(20) == 0)) {
+            started += 1;
+            tasks.push(start(store.clone(), Rc::clone(&acknowledged), started));
+        }
+        let index = draw(tasks.len() as u64) as usize;
+        let ended = tasks[index].as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
+        // Also kill instances at random await points.
+        if ended || draw(400) == 0 {
+            drop(tasks.swap_remove(index));
+        }
+        if !store.values.borrow().keys().eq(&keys) {
+            keys = store.values.borrow().keys().cloned().collect();
+            state = state_of(&store);
+        }
+        prop_assert_eq!(missing_dots(&state, &acknowledged.borrow()), vec![]);
+    }
+    Ok(())
 }
 
 #[test]
@@ -260,7 +274,7 @@ fn long_run_leaves_few_values_and_little_waste() {
             write.insert((1, seq - 1), false);
         }
         component.join(&write);
-        block_on(checkpoints.store_delta(delta(&write))).expect("it is stored");
+        block_on(checkpoints.store_delta(delta(&write), true)).expect("it is stored");
         if checkpoints.has_many_writes() {
             bundled +=
                 block_on(checkpoints.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
@@ -402,7 +416,7 @@ fn load_reads_many_values_in_one_round_trip() {
     let store = MockKeyValueStore { values: Rc::default(), rng: Rc::new(RefCell::new(Rng::new(1))), fails: false };
     let checkpoints = KeyValueCheckpoints::new(store, "c", "i");
     for seq in 0..64 {
-        block_on(checkpoints.store_delta(delta(&Dots::from([((1, seq), true)])))).expect("the store works");
+        block_on(checkpoints.store_delta(delta(&Dots::from([((1, seq), true)])), true)).expect("the store works");
     }
     let (mut load, mut polls) = (Box::pin(checkpoints.load()), 0);
     let loaded = block_on(std::future::poll_fn(|context| {

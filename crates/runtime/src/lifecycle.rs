@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dayfly_common::settings::table;
-use dayfly_common::short::has_due_triggers;
+use dayfly_common::short;
 use dayfly_driver::{BOOTSTRAP_MS, BootstrapFallback, SETTLE_MAX};
 
 use crate::clock::{millis, now, steady, steady_ms, wall_ms};
@@ -192,7 +192,7 @@ impl HostRuntime {
         {
             self.log("warn", warning);
         }
-        self.driver.finish_invocation(status.as_ref().is_some_and(has_due_triggers), now());
+        short::finish_invocation(&mut self.driver, status.as_ref(), now());
     }
 
     fn shutdown_error(&self) -> Option<String> {

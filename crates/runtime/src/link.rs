@@ -17,10 +17,7 @@ use crate::credentials::{CredentialSource, RoleCredentials};
 use crate::replica::types::{self, Frame};
 use crate::settings::RuntimeSettings;
 
-/// How long the broker keeps the unused inbox of an instance that runs on demand. Such an instance
-/// is dropped instead of frozen, so its inbox only has to survive a reconnect.
-const ON_DEMAND_INBOX_MS: u64 = 60_000;
-/// How long the first request of such an instance waits for the login and the queues.
+/// How long the first request of an instance that runs on demand waits for the login and the queues.
 const ON_DEMAND_SETUP_MS: u64 = 2_000;
 
 pub enum ClusterLink {
@@ -80,7 +77,9 @@ impl ClusterLink {
                 ..Bounds::default()
             },
             name,
-            inbox_expires_ms: if is_spin { shared.retention_ms.min(ON_DEMAND_INBOX_MS) } else { shared.retention_ms },
+            inbox_expires_ms: shared.retention_ms,
+            // Spin drops instances without notice, and each abandoned inbox would slow every write.
+            has_exclusive_inbox: is_spin,
             hints: if is_spin { HINTS } else { Hints::GENERAL },
             // WASI sockets lack the option.
             has_nodelay: !is_spin,
@@ -136,14 +135,16 @@ impl ClusterLink {
                 solo.broker.ready();
                 let MemoryDelivery { tag, source, message } = solo.broker.take(&solo.name, usize::MAX, now)?;
                 let QueuedMessage { body, redelivered, .. } = message;
-                Some(SessionEvent::Delivered(SessionDelivery { tag, source, body, redelivered }))
+                Some(SessionEvent::Delivered(SessionDelivery { tag, source, body, redelivered, stored_with: None }))
             }),
         }
     }
 
-    pub fn publish(&mut self, Frame { id, route, body, ttl_ms }: Frame) {
+    pub fn publish(&mut self, Frame { id, route, body, ttl_ms }: Frame, stored_with: Option<&str>) {
         match self {
-            Self::Remote(link) => link.publish(SessionFrame { id, route: broker_route(&route), body, ttl_ms }),
+            Self::Remote(link) => {
+                link.publish(SessionFrame { id, route: broker_route(&route), body, ttl_ms, stored_with })
+            }
             Self::Bucket(access) => access.link.log.publish::<&str>(id, &broker_route(&route), body),
             Self::Solo(solo) => {
                 let now = steady();

@@ -4,18 +4,21 @@ use std::time::Duration;
 
 use dayfly_common::http::HostError;
 use dayfly_common::settings::table;
-use dayfly_common::short::has_due_triggers;
+use dayfly_common::short::has_urgent_work;
 
 use crate::clock::{now, steady};
+use crate::replica::shared_store;
 use crate::runtime::{HostRuntime, PendingOperation, new_driver};
 use crate::state::lifecycle::RuntimePhase;
 
 /// How long an idle replica keeps trying to send its writes. They are in the store already.
 const SEND_MAX: Duration = Duration::from_secs(5);
-/// How long triggers can keep an idle replica awake: enough for a webhook call and one retry.
-const TRIGGERS_MAX: Duration = Duration::from_secs(30);
-/// How often an idle replica checks whether its triggers have finished.
-const TRIGGERS_CHECK: Duration = Duration::from_millis(50);
+/// How long unfinished work can keep an idle replica awake: enough for a webhook call and one retry.
+const WORK_MAX: Duration = Duration::from_secs(30);
+/// How often an idle replica checks whether that work has finished.
+const WORK_CHECK: Duration = Duration::from_millis(50);
+/// How often a bootstrapping replica checks that a peer can still serve it.
+const RECOUNT_EVERY: Duration = Duration::from_millis(200);
 
 impl HostRuntime {
     /// Abandons a start before the replica exists. The next request tries again.
@@ -29,11 +32,28 @@ impl HostRuntime {
         }
     }
 
+    /// Counts the peers that can serve the bootstrap again, since Spin drops them without notice.
+    pub(crate) fn recount_servers(&mut self) {
+        let is_bootstrapping = self.is_serving() && self.driver.is_linked() && !self.driver.is_complete();
+        if !(is_bootstrapping && self.settings.shares_store()) {
+            self.lifecycle.recount_at = None;
+        } else if *self.lifecycle.recount_at.get_or_insert_with(|| steady() + RECOUNT_EVERY) <= steady() {
+            self.lifecycle.recount_at = Some(steady() + RECOUNT_EVERY);
+            self.link.remote().into_iter().for_each(|link| link.count_servers());
+        }
+    }
+
+    pub(crate) fn note_servers(&mut self, count: u32) {
+        if count == 0 && self.is_serving() {
+            self.take(shared_store::end_search());
+        }
+    }
+
     /// Restarts the idle timer, because a request has finished.
     pub(crate) fn note_activity(&mut self) {
         if let Some(idle_ms) = self.settings.values.number_given(&table::IDLE_MS) {
             let idle_at = steady() + Duration::from_millis(idle_ms);
-            self.lifecycle.idle = Some((idle_at, idle_at + TRIGGERS_MAX));
+            self.lifecycle.idle = Some((idle_at, idle_at + WORK_MAX));
         }
     }
 
@@ -48,9 +68,9 @@ impl HostRuntime {
         let is_idle = self.idle_at().is_some_and(|at| at <= steady());
         let Some((_, at_latest)) = self.lifecycle.idle.take_if(|_| is_idle) else { return false };
         let is_calling = self.operations.values().any(PendingOperation::is_for_call);
-        let is_busy = is_calling || self.driver.is_compacting();
-        if steady() < at_latest && (is_busy || !self.driver.is_quiet() && has_due_triggers(&self.status())) {
-            self.lifecycle.idle = Some((steady() + TRIGGERS_CHECK, at_latest));
+        let is_busy = is_calling || self.driver.is_compacting() || self.storage.compaction.is_active();
+        if steady() < at_latest && (is_busy || !self.driver.is_quiet() && has_urgent_work(&self.status())) {
+            self.lifecycle.idle = Some((steady() + WORK_CHECK, at_latest));
             return false;
         }
         self.driver.leave(SEND_MAX, now());

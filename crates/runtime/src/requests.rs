@@ -44,8 +44,17 @@ impl HostRuntime {
         };
         let (request, progress) = (Rc::new(request), RequestProgress::Queued);
         let confirmation = self.settings.confirm_rules.default;
-        let open =
-            OpenRequest { request, waits, confirmation, progress, origin, arrived: steady(), read: None, timer: None };
+        let open = OpenRequest {
+            request,
+            waits,
+            confirmation,
+            progress,
+            origin,
+            arrived: steady(),
+            read: None,
+            timer: None,
+            next_delta: None,
+        };
         if let Some(response) = self.route(&open.request) {
             return Some(open.with_cors(response).into_wit(id));
         }
@@ -83,15 +92,16 @@ impl HostRuntime {
         if self.lifecycle.phase != RuntimePhase::Running {
             return false;
         }
-        let holds_writes = self.requests.awaits_reconnect && self.driver.is_awake() && !self.driver.is_draining();
+        let must_wait = self.requests.awaits_reconnect || self.storage.siblings.next_turn_at.is_some();
+        let holds_writes = must_wait && self.driver.is_awake() && !self.driver.is_draining();
         if !self.is_between_invocations() && !self.lifecycle.is_leaving && !holds_writes {
             self.requests.arrived.extend(std::mem::take(&mut self.requests.postponed));
         }
         let mut has_admitted = false;
         while let Some(id) = self.requests.arrived.pop_front() {
             let Some(open) = self.requests.open.get(&id) else { continue };
-            let is_held = holds_writes && !is_read(&open.request.method, &open.request.path);
-            if is_held || self.is_between_invocations() && open.is_watch() {
+            let is_write = !is_read(&open.request.method, &open.request.path);
+            if holds_writes && is_write || self.is_between_invocations() && open.is_watch() {
                 self.requests.postponed.insert(id);
                 continue;
             }
@@ -111,6 +121,9 @@ impl HostRuntime {
                 false => Queueing::of(rules, (method, path), headers),
             };
             queueing.ask(&mut self.driver, ticket, now);
+            if is_write {
+                self.storage.siblings.take_turn();
+            }
             has_admitted = true;
         }
         has_admitted
@@ -134,7 +147,8 @@ impl HostRuntime {
 
     pub(crate) fn serve_deferred_requests(&mut self) {
         // Requeued requests pass through the driver, which then sends their write batch.
-        if self.requests.bootstrap_deadline.take_if(|at| self.driver.is_complete() || *at <= steady()).is_some() {
+        let is_over = |at: &mut Duration| self.driver.is_complete() || *at <= steady();
+        if !self.storage.compaction.is_overdue && self.requests.bootstrap_deadline.take_if(is_over).is_some() {
             self.requests.arrived.extend(self.requests.bootstrapping.drain(..));
         }
         if self.requests.retry_at.take_if(|at| *at <= steady()).is_some() {
@@ -149,7 +163,10 @@ impl HostRuntime {
 
     pub(crate) fn deferred_requests_due(&self) -> Option<Duration> {
         let OpenRequests { bootstrap_deadline, retry_at, polls, .. } = &self.requests;
-        [*bootstrap_deadline, *retry_at, polls.due()].into_iter().flatten().min()
+        [bootstrap_deadline.filter(|_| !self.storage.compaction.is_overdue), *retry_at, polls.due()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn execute(&mut self, id: u32) {
@@ -169,8 +186,11 @@ impl HostRuntime {
         let request = Rc::clone(&open.request);
         let (response, after) = self.invoke(&request);
         drop(request);
-        self.storage.wants_delta |= after.is_some() && self.settings.is_on_demand();
+        if after.is_some() && self.settings.shares_store() {
+            self.storage.note_write();
+        }
         let Some(open) = self.requests.open.get_mut(&id) else { return };
+        open.next_delta = Some(self.storage.next_delta());
         if awaits_lease(&response.headers, &mut Rc::make_mut(&mut open.request).headers) {
             self.driver.park(self.requests.ticket(id), now());
         } else if let Some(queueing) = catching_up(&self.driver, response.status, &response.body) {
@@ -215,14 +235,19 @@ impl HostRuntime {
 
     /// Sends a response of the replica, after saving the state if its confirmation requires that.
     pub(crate) fn respond_once_stored(&mut self, id: u32, response: PlainResponse) {
-        let Some(OpenRequest { request, confirmation, .. }) = self.requests.open.get(&id) else { return };
+        let Some(OpenRequest { request, confirmation, progress, next_delta, .. }) = self.requests.open.get(&id) else {
+            return;
+        };
+        // The state of this response may have been stored while it waited for the broker.
+        let is_stored =
+            matches!(progress, RequestProgress::Applied) && next_delta.is_some_and(|it| self.storage.has_stored(it));
         let disclosure = Disclosure::of(&request.method, &request.path, response.status);
         // An instance that runs on demand may get no time to save a write after its response.
         let tries_to_save = self.settings.shares_store()
             && confirmation.broker != BrokerWait::Never
             && disclosure == Some(Disclosure::Acknowledgement);
         let disclosure = disclosure.filter(|_| confirmation.is_stored);
-        if disclosure.is_none() && !tries_to_save {
+        if is_stored || disclosure.is_none() && !tries_to_save {
             return self.respond(id, response);
         }
         self.mark_applied(id);

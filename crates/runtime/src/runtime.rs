@@ -178,7 +178,7 @@ impl HostRuntime {
                 Action::ServeAnyone(serves) => self.link.serve_anyone(serves),
                 Action::Publish(frames) => {
                     self.link.remote().into_iter().for_each(|link| link.set_replayed(self.driver.replayed()));
-                    frames.into_iter().for_each(|frame| self.link.publish(frame));
+                    self.publish_once_stored(frames);
                 }
                 Action::Acknowledge(tags) => self.link.acknowledge(&tags),
                 Action::Answer((id, response)) => self.respond_once_stored(id, response),

@@ -112,8 +112,9 @@ impl RuntimeSettings {
     }
 
     pub(crate) fn policy(&self) -> Policy {
-        // An instance that runs on demand is short-lived, and has little time to leave.
-        let (awake_seconds, settle) = if self.is_on_demand() { (10.0, SETTLE_MAX / 4) } else { (60.0, SETTLE_MAX) };
+        // An instance that runs on demand is short-lived, and has little time to leave. Peers count
+        // a dropped one as awake until its period ends.
+        let (awake_seconds, settle) = if self.is_on_demand() { (3.0, SETTLE_MAX / 4) } else { (60.0, SETTLE_MAX) };
         let seconds = |setting, default| Duration::from_secs_f64(self.values.seconds_given(setting).unwrap_or(default));
         Policy {
             lease: match self.short {

@@ -11,11 +11,13 @@ use serde_json::json;
 
 use crate::clock::{now, steady};
 use crate::message::PlainResponse;
-use crate::replica::{access, bursts, checkpoint, journal};
+use crate::replica::{access, bursts, checkpoint, journal, shared_store};
 use crate::runtime::{HostRuntime, PendingOperation};
 use crate::state::storage::{HeldOutput, SaveKind, SharedCheckpoints, StorageJobResult};
 use crate::wit::{Command, Outcome};
 
+/// The longest `burst-ms` that is cut short. It is the default.
+const SHORT_BURST_MS: u32 = 5;
 const STATE_DROPPED: &str = "the replica dropped its state after a long freeze";
 
 impl HostRuntime {
@@ -28,55 +30,88 @@ impl HostRuntime {
                 self.take(checkpoint::replay(&[], false));
             }
         }
+        self.storage.expire();
+        let was_final = self.storage.is_final;
         self.begin_storage_jobs(&checkpoints);
         let results = self.storage.poll_jobs();
-        for (command, slot) in self.storage.client.take_commands() {
-            self.begin_operation(PendingOperation::Store(slot), command);
-        }
-        let has_finished = !results.is_empty();
+        self.send_store_commands();
+        let has_finished = !results.is_empty() || was_final != self.storage.is_final;
         for result in results {
             match result {
                 StorageJobResult::Loaded(loaded) => self.finish_load(&checkpoints, loaded),
-                StorageJobResult::Reread(Ok(loaded)) => self.merge_reread(loaded),
-                StorageJobResult::Reread(Err(reason)) => self.log("warn", reason),
+                StorageJobResult::Reread(loaded) => self.finish_reread(&checkpoints, loaded),
+                StorageJobResult::Delta { result, held } => {
+                    if let Ok(stamp) = &result {
+                        self.storage.note_stored();
+                        self.storage.siblings.last_stamp = Some(stamp.clone());
+                    }
+                    self.finish_save(&checkpoints, SaveKind::Delta, result.err(), held);
+                }
                 StorageJobResult::Saved { result, kind, held } => {
-                    let may_compact = result.is_ok() && self.storage.job.is_none();
-                    self.storage.wants_checkpoint |= may_compact && checkpoints.has_many_writes();
-                    self.finish_save(kind, result.err(), held);
+                    self.finish_save(&checkpoints, kind, result.err(), held)
                 }
             }
         }
         has_finished
     }
 
+    pub(crate) fn send_store_commands(&mut self) {
+        for (command, slot) in self.storage.client.take_commands() {
+            self.begin_operation(PendingOperation::Store(slot), command);
+        }
+    }
+
     fn begin_storage_jobs(&mut self, checkpoints: &SharedCheckpoints) {
         if self.storage.announce_at.is_some() {
             // A compaction could delete a delta that is stored after the listing, but not loaded.
             if self.storage.job.is_none() && self.storage.delta_job.is_none() {
+                self.storage.compaction.cancel();
                 self.storage.job = Some(self.storage.load(Rc::clone(checkpoints)));
             }
             return;
         }
         let uses_journal = self.settings.uses_journal();
         if uses_journal && self.storage.has_changes_due() {
-            if self.settings.is_on_demand() && self.driver.is_awake() && self.driver.unanswered() == 0 {
-                // Running peers do not read the store, and this instance may be dropped right after
-                // the response. No response waits for the write batch, so publish it first.
-                self.take(bursts::send());
-            }
-            self.storage.begin_delta(Rc::clone(checkpoints)).into_iter().for_each(|output| self.emit(output, None));
+            self.send_write_batch();
+            let is_complete = self.storage.is_shared && self.driver.is_complete();
+            self.storage
+                .begin_delta(Rc::clone(checkpoints), is_complete)
+                .into_iter()
+                .for_each(|output| self.emit(output, None));
         }
         if self.storage.job.is_none() {
             self.storage.begin_checkpoint(Rc::clone(checkpoints), uses_journal);
         }
         let has_recovered = self.driver.is_linked() && !self.is_blocked && self.driver.is_complete();
         if self.storage.job.is_none() && has_recovered && self.is_serving() && take(&mut self.storage.wants_reread) {
-            self.storage.job = Some(self.storage.reread(&self.settings.shared.cluster));
+            self.storage.job = Some(self.storage.reread(Rc::clone(checkpoints)));
         }
     }
 
-    fn finish_save(&mut self, kind: SaveKind, error: Option<String>, mut held: Vec<HeldOutput>) {
-        if kind != SaveKind::Delta {
+    /// Ends the write batch that is about to be stored, unless the user has asked for long batches.
+    ///
+    /// A batch that no response waits for is always sent. Running peers do not read the store, and
+    /// this instance may be dropped right after the response.
+    fn send_write_batch(&mut self) {
+        let is_due = self.driver.unanswered() == 0 || self.settings.shared.burst_ms <= SHORT_BURST_MS;
+        if is_due && self.settings.is_on_demand() && self.driver.is_awake() {
+            self.take(bursts::send());
+        }
+    }
+
+    fn finish_save(
+        &mut self,
+        checkpoints: &SharedCheckpoints,
+        kind: SaveKind,
+        error: Option<String>,
+        mut held: Vec<HeldOutput>,
+    ) {
+        if self.storage.is_shared {
+            self.storage.compaction.request_step(checkpoints);
+        } else if error.is_none() && self.storage.job.is_none() {
+            self.storage.wants_checkpoint |= checkpoints.has_many_writes();
+        }
+        if kind != SaveKind::Delta && !self.storage.is_shared {
             self.driver.saved(error.is_none(), now());
             self.storage.is_final &= self.storage.wants_checkpoint;
         }
@@ -103,20 +138,44 @@ impl HostRuntime {
         let describe = |reason| format!("cannot load the state from {name}: {reason}");
         let started = match (self.lifecycle.pending_start.take(), &loaded) {
             (Some(_), Err(reason)) => return self.abandon_start(&describe(reason.clone())),
-            (Some(bootstrap_ms), Ok(_)) => self.start_replica(bootstrap_ms),
+            (Some(bootstrap_ms), Ok(_)) => {
+                self.storage.siblings.is_catching_up = bootstrap_ms > 0 && self.driver.is_linked();
+                self.start_replica(bootstrap_ms)
+            }
             (None, _) => Ok(()),
         };
         let merged = started.and_then(|()| loaded.and_then(|it| self.merge(checkpoints, it)).map_err(describe));
         if let Err(reason) = merged {
             self.stop(Some(reason));
+        } else if self.storage.siblings.is_catching_up {
+            self.storage.job = Some(self.storage.reread(Rc::clone(checkpoints)));
         }
     }
 
-    /// Joins the writes of instances that exited during a broker outage, which only the store has.
-    fn merge_reread(&mut self, LoadedValues { parts, deltas, writes, .. }: LoadedValues) {
-        // Every instance logs the rejected chunks when it starts.
-        let chunks = parts.iter().chain(&deltas);
-        chunks.filter_map(|(_, chunk)| checkpoint::load(chunk).ok()).for_each(|effects| self.take(effects));
+    fn finish_reread(&mut self, checkpoints: &SharedCheckpoints, loaded: Result<LoadedValues, String>) {
+        let is_catching_up = take(&mut self.storage.siblings.is_catching_up);
+        let loaded = match loaded {
+            Ok(loaded) => loaded,
+            Err(reason) => return self.log("warn", reason),
+        };
+        let stamps = checkpoints.stamps(&loaded);
+        self.merge_reread(checkpoints, loaded);
+        if is_catching_up {
+            self.note_running_siblings(&stamps);
+        }
+    }
+
+    /// Joins what other instances have stored, such as writes that they could not publish.
+    pub(crate) fn merge_reread(&mut self, checkpoints: &SharedCheckpoints, loaded: LoadedValues) {
+        let LoadedValues { parts, deltas, writes, .. } = loaded;
+        for (key, chunk) in parts.iter().chain(&deltas) {
+            shared_store::note_part(chunk);
+            match checkpoint::load(chunk) {
+                Ok(effects) => self.take(effects),
+                // Every instance logs the rejected chunks when it starts.
+                Err(_) => checkpoints.preserve(key),
+            }
+        }
         self.take(checkpoint::replay(&writes, false));
         if self.driver.is_awake() {
             // The heartbeat has the new state digest, which prompts peers to fetch those writes.
@@ -139,6 +198,10 @@ impl HostRuntime {
         let is_new = self.driver.wakes() == 0;
         checkpoints.note_version(if is_new { checkpoint::save(u64::MAX).version } else { 0 });
         self.load_chunks(checkpoints, deltas)?;
+        if is_new && self.storage.is_shared {
+            // No checkpoint replaces the deltas there, so none needs their changes.
+            checkpoints.note_version(checkpoint::save(u64::MAX).version);
+        }
         if !writes.is_empty() {
             self.take(checkpoint::replay(&writes, false));
         }
@@ -148,6 +211,9 @@ impl HostRuntime {
         if access::needs_resealing()? {
             checkpoints.replace_all();
             self.storage.request_checkpoint();
+        }
+        if self.storage.is_shared {
+            self.storage.compaction.note_loaded(checkpoints);
         }
         (self.storage.announce_at, self.storage.is_loaded) = (None, true);
         Ok(())
@@ -184,6 +250,8 @@ impl HostRuntime {
     /// Fails the output that can no longer be saved, because the replica has discarded its state.
     pub(crate) fn fail_unstored_outputs(&mut self) {
         (self.storage.is_loaded, self.storage.is_final) = (false, false);
+        let saves = take(&mut self.storage.compaction).saves;
+        self.storage.held.extend(saves.into_iter().map(HeldOutput::Saved));
         take(&mut self.storage.held).into_iter().for_each(|output| self.emit(output, Some(STATE_DROPPED)));
         let mut unsaved = Vec::new();
         self.driver.retain_responses(|(id, _)| {
@@ -197,7 +265,7 @@ impl HostRuntime {
     }
 
     /// Sends output, or reports the `error` that kept its state from being saved.
-    fn emit(&mut self, output: HeldOutput, error: Option<&str>) {
+    pub(crate) fn emit(&mut self, output: HeldOutput, error: Option<&str>) {
         match (output, error) {
             (HeldOutput::Response(id, Some(disclosure), _), Some(reason)) => {
                 self.respond_as_replica(id, HostError::not_stored(disclosure, reason));
@@ -216,6 +284,15 @@ impl HostRuntime {
             (HeldOutput::Call(_), None) => {}
             (HeldOutput::Call(call), Some(reason)) => {
                 self.finish_call(call.id, Outcome::Failed(format!("the state could not be saved: {reason}")));
+            }
+            (HeldOutput::Step(output), None) => self.commit_compaction_step(output),
+            (HeldOutput::Step(_), Some(reason)) => self.fail_compaction(reason),
+            (HeldOutput::DriverSave, error) => {
+                self.driver.saved(error.is_none(), now());
+                self.storage.is_final &= self.storage.held.iter().any(|it| matches!(it, HeldOutput::DriverSave));
+            }
+            (HeldOutput::Saved(id), None) if self.storage.compaction.is_active() => {
+                self.storage.compaction.saves.push(id)
             }
             (HeldOutput::Saved(id), None) => {
                 self.respond(id, PlainResponse::json(200, &json!({ "saved": [self.name] })))

@@ -6,6 +6,7 @@ use dayfly_amqp::session::SessionEvent;
 use dayfly_common::Rng;
 use dayfly_common::driving::report_unsent;
 use dayfly_common::settings::table;
+use dayfly_common::storage::DeltaStamp;
 use dayfly_driver::{BrokerOutcome, SLEEP_MAX, Task};
 
 use crate::clock::{millis, now, random, steady, steady_ms};
@@ -59,12 +60,15 @@ impl HostRuntime {
             self.notify_watchers();
             self.run_webhooks();
         }
+        self.recount_servers();
         self.expire_requests();
         if self.access.reread_at.take_if(|at| *at <= steady()).is_some() {
             self.read_stored_jwks();
         }
         self.advance_bucket()
             | self.advance_storage()
+            | self.advance_siblings()
+            | self.advance_compaction()
             | self.advance_lifecycle()
             | self.handle_link_events()
             | self.admit_requests()
@@ -79,10 +83,12 @@ impl HostRuntime {
             self.requests.next_timer(),
             self.deferred_requests_due().filter(|_| is_serving),
             self.watches.due().filter(|_| is_serving),
-            self.storage.announce_at,
+            self.storage.due(),
+            self.storage.compaction.due().filter(|_| is_serving),
             self.lifecycle.retry_at,
             self.access.reread_at,
             self.idle_at(),
+            self.lifecycle.recount_at,
         ];
         let due = times.into_iter().flatten().min().filter(|_| self.lifecycle.phase != RuntimePhase::Stopped)?;
         let timeout = due.saturating_sub(now.steady);
@@ -142,6 +148,7 @@ impl HostRuntime {
             Task::Connect => self.link.connect(),
             Task::Disconnect => self.link.disconnect(),
             Task::Retire => {
+                self.storage.siblings.held_frames.clear();
                 if let unsent @ 1.. = self.driver.unsent_writes()
                     && self.settings.is_on_demand()
                 {
@@ -173,8 +180,12 @@ impl HostRuntime {
             has_events = true;
             match event {
                 SessionEvent::Ready { backlog, servers } => self.note_linked(backlog, servers),
+                SessionEvent::Servers(count) => self.note_servers(count),
                 SessionEvent::Settled(outcomes) => self.driver.settled(outcomes, now),
-                SessionEvent::Delivered(it) => self.driver.delivered(it.source, it.tag, it.body, now),
+                SessionEvent::Delivered(it) => {
+                    it.stored_with.into_iter().for_each(|stamp| self.note_stored_frame(DeltaStamp(stamp), &it.body));
+                    self.driver.delivered(it.source, it.tag, it.body, now);
+                }
                 SessionEvent::LogBatch(bodies, cursor) => self.driver.log_at(bodies, false, cursor),
                 SessionEvent::LogEnd(cursor) => self.driver.log_at(Vec::new(), true, cursor),
                 SessionEvent::Refused(reason) => self.note_unlinked(reason, false),
@@ -236,6 +247,8 @@ impl HostRuntime {
             return self.retry_start(jitter);
         }
         self.storage.wants_reread = is_on_demand;
+        // The driver reports these as failed, like the frames that were in flight.
+        self.storage.siblings.held_frames.clear();
         self.requests.awaits_reconnect = is_on_demand && self.driver.is_linked();
         self.driver.unlinked(jitter, now());
         if is_starting {

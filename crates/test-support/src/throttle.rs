@@ -67,6 +67,8 @@ impl OutageProxy {
                 }
                 let Ok(server) = TcpStream::connect(server) else { continue };
                 let (Ok(client_read), Ok(server_read)) = (client.try_clone(), server.try_clone()) else { continue };
+                // Nagle's algorithm would add delays that a direct connection does not have.
+                let _ = client.set_nodelay(true).and(server.set_nodelay(true));
                 state.open.extend([client.try_clone(), server.try_clone()].into_iter().flatten());
                 thread::spawn(move || forward(client_read, server, u64::MAX));
                 thread::spawn(move || forward(server_read, client, u64::MAX));

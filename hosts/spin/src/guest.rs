@@ -4,6 +4,8 @@
 //! has been idle for a while. Tasks interleave only at await points, so shared state must never be
 //! borrowed across an await.
 
+mod availability;
+mod blocking_store;
 mod clock;
 mod connection;
 mod dial;
@@ -40,6 +42,7 @@ async fn handle(request: Request) -> Result<Response, Error> {
 }
 
 async fn respond(request: Request) -> Result<Response, ErrorCode> {
+    availability::note_activity();
     let instance = match SpinInstance::get().await {
         Ok(instance) => instance,
         Err(reason) => {

@@ -33,11 +33,13 @@ spec:
   resources:
     requests:
       cpu: 100m
-      memory: 128Mi
+      memory: 256Mi
     limits:
       cpu: 500m
-      # Allow four times `store_mib` per concurrent instance, plus some overhead.
-      memory: 512Mi
+      # Each instance holds the whole database, and a burst can start one per open request. The shim
+      # has no instance settings, so limit the requests per pod at your ingress. This allows for 32
+      # with 50,000 small keys. See "Instances and memory" in the Spin guide.
+      memory: 1Gi
   variables:
     - name: broker
       valueFrom:
@@ -63,6 +65,10 @@ spec:
       value: 10.96.0.10:53
     - name: cluster
       value: main
+    # Pods have separate stores, and may never run at the same time. The broker log carries each
+    # pod's writes to the others. Set it on every replica of the cluster.
+    - name: broker_log
+      value: "true"
     # To accept the tokens of an identity provider:
     # - name: token_jwks
     #   value: https://id.example.com/.well-known/jwks.json
@@ -80,9 +86,8 @@ spec:
     #   value: hooks.example.com
     # - name: trigger_address
     #   value: hooks.example.com
-  # By default each pod has its own key-value store, which is deleted with the pod. The data then
-  # survives only in awake replicas and, if `log_mib` is set, in the broker log. To keep it across
-  # pod restarts, configure a shared store:
+  # By default each pod has its own key-value store, which is deleted with the pod, and a new pod
+  # loads the database from the broker log. With a shared store, the log is optional:
   # runtimeConfig:
   #   keyValueStores:
   #     - name: default

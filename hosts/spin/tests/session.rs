@@ -169,7 +169,7 @@ impl TestSession {
     fn publish_all(&mut self, frames: Vec<(Route<&str>, Vec<u8>)>) -> Vec<BrokerOutcome> {
         let (first, count) = (self.next_id, frames.len());
         for (route, body) in frames {
-            self.session.publish(SessionFrame { id: self.next_id, route, body, ttl_ms: None });
+            self.session.publish(SessionFrame { id: self.next_id, route, body, ttl_ms: None, stored_with: None });
             self.next_id += 1;
         }
         let mut settled = Vec::new();

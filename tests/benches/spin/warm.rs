@@ -1,10 +1,11 @@
 //! Measures sequential requests to an instance that is already running.
 
 use anyhow::{Context, Result, ensure};
+use dayfly_tests::application::{SpinApplication, SpinRuntime};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::{ResponseTimes, start_application, timed};
+use crate::{ResponseTimes, runtime, start_application, timed};
 
 /// A benchmark case: its name and the value of the `confirm` variable.
 pub struct WarmCase {
@@ -25,9 +26,15 @@ pub struct WarmResults {
     pub confirm: &'static str,
     pub read: ResponseTimes,
     pub write: ResponseTimes,
-    /// Average number of bytes written to the key-value store per write.
-    pub stored_bytes_each: f64,
-    pub sets_each: f64,
+    /// Only the emulator counts this.
+    pub stored_each: Option<StoredPerWrite>,
+}
+
+/// What the key-value store gets for an average write.
+#[derive(Serialize)]
+pub struct StoredPerWrite {
+    pub bytes: f64,
+    pub values: f64,
 }
 
 /// Times `times` writes, then `times` reads.
@@ -46,16 +53,18 @@ pub fn measure(confirm: &WarmCase, times: usize) -> Result<WarmResults> {
         ensure!(response.status == 200, "{response:?}");
         reads.push(time);
     }
-    let stats = application.stats()?;
-    let per_write = |what: &str| -> Result<f64> {
-        let count = stats["kv"][what].as_f64().with_context(|| format!("no {what}: {stats}"))?;
-        Ok(count / times as f64)
-    };
+    let stored_each =
+        (runtime() == SpinRuntime::Emulator).then(|| stored_per_write(&application, times)).transpose()?;
     Ok(WarmResults {
         confirm: confirm.value,
         read: ResponseTimes::of(reads),
         write: ResponseTimes::of(writes),
-        stored_bytes_each: per_write("set_bytes")?,
-        sets_each: per_write("sets")?,
+        stored_each,
     })
+}
+
+fn stored_per_write(application: &SpinApplication, writes: usize) -> Result<StoredPerWrite> {
+    let stats = application.stats()?;
+    let count = |what: &str| stats["kv"][what].as_f64().with_context(|| format!("no {what}: {stats}"));
+    Ok(StoredPerWrite { bytes: count("set_bytes")? / writes as f64, values: count("sets")? / writes as f64 })
 }

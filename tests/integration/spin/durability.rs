@@ -165,7 +165,7 @@ impl SpinDeployment {
     }
 
     /// Starts the application, with instances that are recycled after `requests` requests.
-    fn start(&self, requests: &str) -> Result<SpinApplication> {
+    pub fn start(&self, requests: &str) -> Result<SpinApplication> {
         let arguments = self.platform.recycling_after(requests);
         SpinApplication::start_in_cluster(self.platform, &self.cluster, &self.state, &[], &arguments)
     }

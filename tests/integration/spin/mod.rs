@@ -2,9 +2,11 @@
 //! start and stop, several at a time.
 
 mod durability;
+mod housekeeping;
 mod liveness;
 mod load;
 mod names;
+mod sharing;
 
 use std::collections::BTreeSet;
 use std::env;
@@ -457,10 +459,9 @@ fn no_inbox_of_an_instance_outlives_it_for_long() -> Result<()> {
         await_that("the inbox of an idle instance is gone", || Ok(inboxes(&cluster)?.is_empty()))?;
         application.kill()?;
     }
-    // An instance that is dropped without notice leaves its inbox queue behind, until the queue
-    // expires after `retention` seconds.
+    // The broker deletes the inbox of an instance that is dropped without notice.
     let state = SpinStateDirectory::new()?;
-    let application = start(&cluster, &state, &[("retention", "10")])?;
+    let application = start(&cluster, &state, &[])?;
     add(&application, "y")?.value()?;
     application.evict()?;
     add(&application, "z")?.value()?;

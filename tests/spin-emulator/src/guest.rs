@@ -16,6 +16,7 @@ use wasmtime_wasi::sockets::SocketAddrUse;
 use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
+use super::batch;
 use super::client::OutboundClient;
 use super::composition::compose;
 use super::interfaces::{self, SpinState};
@@ -206,6 +207,7 @@ fn link(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
     add_to_linker_async(linker)?;
     wasmtime_wasi::p3::add_to_linker(linker)?;
     wasmtime_wasi_http::p3::add_to_linker(linker)?;
+    batch::add_to_linker(linker)?;
     interfaces::add_to_linker(linker)
 }
 

@@ -9,7 +9,7 @@ use wasmtime::component::{Accessor, FutureReader, HasData, Linker, Resource, Res
 use wasmtime::{AsContextMut, Result};
 
 use self::fermyon::spin::key_value as synchronous;
-use self::spin::key_value::key_value;
+pub use self::spin::key_value::key_value;
 use self::spin::variables::variables;
 use super::guest::GuestState;
 use super::metrics::EmulatorMetrics;
@@ -95,8 +95,13 @@ pub struct SpinState {
 
 /// Borrows an instance's [`SpinState`] together with its resource table.
 pub struct SpinStateView<'a> {
-    state: &'a mut SpinState,
-    table: &'a mut ResourceTable,
+    pub state: &'a mut SpinState,
+    pub table: &'a mut ResourceTable,
+}
+
+/// Borrows the parts of a guest's state that Spin's interfaces use.
+pub fn view(guest: &mut GuestState) -> SpinStateView<'_> {
+    SpinStateView { state: &mut guest.spin, table: &mut guest.table }
 }
 
 /// The marker type through which the linker obtains an [`SpinStateView`].
@@ -111,9 +116,6 @@ impl HasData for HasSpinState {
 /// # Errors
 /// Fails if the linker already defines them.
 pub fn add_to_linker(linker: &mut Linker<GuestState>) -> Result<()> {
-    fn view(guest: &mut GuestState) -> SpinStateView<'_> {
-        SpinStateView { state: &mut guest.spin, table: &mut guest.table }
-    }
     key_value::add_to_linker::<_, HasSpinState>(linker, view)?;
     synchronous::add_to_linker::<_, HasSpinState>(linker, view)?;
     variables::add_to_linker::<_, HasSpinState>(linker, view)
@@ -132,7 +134,8 @@ fn other(error: io::Error) -> key_value::Error {
 }
 
 impl SpinStateView<'_> {
-    fn open_store(&mut self, label: &String) -> Result<Result<Resource<OpenStore>, key_value::Error>> {
+    /// Opens the store with this label, if the manifest allows that.
+    pub fn open_store(&mut self, label: &String) -> Result<Result<Resource<OpenStore>, key_value::Error>> {
         // Unknown labels in the manifest are rejected at startup, so `no-such-store` cannot occur.
         if !self.state.labels.contains(label) {
             return Ok(Err(key_value::Error::AccessDenied));
@@ -210,7 +213,7 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasSpinState {
     ) -> Result<Result<(), key_value::Error>> {
         let (kv_store, metrics) = kv_store(accessor);
         let bytes = value.len() as u64;
-        let done = kv_store.call(|store| store.set(&key, value)).await.map_err(other);
+        let done = kv_store.write(|store| store.set(&key, value)).await.map_err(other);
         if done.is_ok() {
             let mut kv = metrics.kv.lock().unwrap();
             kv.sets += 1;
@@ -225,11 +228,8 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasSpinState {
         key: String,
     ) -> Result<Result<(), key_value::Error>> {
         let (kv_store, metrics) = kv_store(accessor);
-        let done = kv_store.call(|store| store.delete(&key)).await.map_err(other);
-        if done.is_ok() {
-            metrics.kv.lock().unwrap().deletes += 1;
-        }
-        Ok(done)
+        let (keys, metrics) = ([key], &metrics.kv);
+        Ok(kv_store.delete(&keys, metrics).await.map_err(other))
     }
 
     async fn exists(

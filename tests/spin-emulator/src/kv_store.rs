@@ -1,7 +1,8 @@
 //! The application's key-value store, held in memory or in a directory with one file per key.
 //!
 //! A value is written to a temporary file and renamed into place. Writes are therefore atomic and
-//! survive a kill of the emulator. They are not synced, since no test simulates power loss.
+//! survive a kill of the emulator. They are not synced, since no test simulates power loss;
+//! `store_access` adds the time that a sync takes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -95,18 +96,15 @@ impl KeyValueStore {
         }
     }
 
-    /// Removes `key`. Removing a missing key succeeds.
+    /// Removes `key`, and returns whether it existed.
     ///
     /// # Errors
     /// Returns any file system error.
-    pub fn delete(&self, key: &str) -> io::Result<()> {
+    pub fn delete(&self, key: &str) -> io::Result<bool> {
         match &*self.backend {
-            KeyValueLocation::Memory(values) => {
-                values.lock().unwrap().remove(key);
-                Ok(())
-            }
+            KeyValueLocation::Memory(values) => Ok(values.lock().unwrap().remove(key).is_some()),
             KeyValueLocation::Directory { path, .. } => {
-                unless_missing(fs::remove_file(path.join(file_name(key)?))).map(drop)
+                unless_missing(fs::remove_file(path.join(file_name(key)?))).map(|removed| removed.is_some())
             }
         }
     }

@@ -7,6 +7,7 @@
 //! instance gets a request and how long an instance lives. A manifest that needs an unsupported
 //! feature (other triggers, several components, files, additional stores) is rejected.
 
+mod batch;
 mod client;
 mod composition;
 mod guest;

@@ -39,10 +39,12 @@ struct EmulatorArguments {
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     idle_ms: u64,
     /// Maximum number of requests that one instance handles
-    #[arg(long, value_name = "N", default_value_t = 128, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, alias = "max-instance-reuse-count", value_name = "N")]
+    #[arg(default_value_t = 128, value_parser = clap::value_parser!(u32).range(1..))]
     max_requests: u32,
     /// Maximum number of concurrent requests per instance
-    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, alias = "max-instance-concurrent-reuse-count", value_name = "N")]
+    #[arg(default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..))]
     max_concurrent: u32,
     /// Drop an instance when it is idle or has sent its last response, even if it is still working
     /// in the background, as Spin 4.0 does

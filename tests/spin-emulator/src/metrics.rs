@@ -27,12 +27,16 @@ pub struct KeyValueMetrics {
     pub sets: u64,
     /// The total size of the values written, in bytes.
     pub set_bytes: u64,
-    /// The number of `get` calls, including those for missing keys.
+    /// The number of `get` and `get-many` calls, including those for missing keys.
     pub gets: u64,
     /// The total size of the values read, in bytes.
     pub get_bytes: u64,
-    /// The number of `delete` calls, including those for missing keys.
+    /// The number of `delete` and `delete-many` calls.
     pub deletes: u64,
+    /// The number of keys that those calls deleted.
+    pub deleted_keys: u64,
+    /// The number of keys that they named but did not find.
+    pub repeated_deletes: u64,
 }
 
 /// Increments `counter` by one.

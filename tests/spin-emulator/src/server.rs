@@ -165,6 +165,8 @@ async fn stats(State(state): State<Arc<ServerState>>) -> Response {
             "gets": kv.gets,
             "get_bytes": kv.get_bytes,
             "deletes": kv.deletes,
+            "deleted_keys": kv.deleted_keys,
+            "repeated_deletes": kv.repeated_deletes,
             "keys": size.keys,
             "stored_bytes": size.bytes,
         },

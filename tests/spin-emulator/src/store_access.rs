@@ -2,12 +2,15 @@
 //! unresponsive remote store does.
 //!
 //! All instances share one lock. A call waits for it without yielding, which blocks every task of
-//! the calling instance. A listing holds it until the guest has read all but the last few keys.
+//! the calling instance. A write holds it for the time of a disk sync.
+//! A listing holds it until the guest has read all but the last few keys.
 
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
+use std::thread;
+use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::task::{self, JoinHandle};
@@ -15,9 +18,12 @@ use wasmtime::StoreContextMut;
 use wasmtime::component::{Destination, StreamProducer, StreamResult};
 
 use super::kv_store::KeyValueStore;
+use super::metrics::KeyValueMetrics;
 
 /// The number of listed keys that are buffered for the guest, as in Spin.
 const BUFFERED_KEYS: usize = 4;
+/// The time that Spin's SQLite store takes to commit a write to a solid-state disk.
+const COMMIT_TIME: Duration = Duration::from_millis(5);
 
 /// The instances' shared access to the key-value store. Clones share the lock.
 #[derive(Clone)]
@@ -41,6 +47,26 @@ impl StoreAccess {
     pub async fn call<T>(&self, operation: impl FnOnce(&KeyValueStore) -> T) -> T {
         self.until_resumed().await;
         task::block_in_place(|| operation(&self.store.lock().unwrap_or_else(PoisonError::into_inner)))
+    }
+
+    /// Runs one write under the lock, as one transaction.
+    pub async fn write<T>(&self, operation: impl FnOnce(&KeyValueStore) -> T) -> T {
+        self.call(|store| {
+            thread::sleep(COMMIT_TIME);
+            operation(store)
+        })
+        .await
+    }
+
+    /// Deletes keys in one transaction.
+    pub async fn delete(&self, keys: &[String], metrics: &Mutex<KeyValueMetrics>) -> io::Result<()> {
+        let delete_all = |store: &KeyValueStore| keys.iter().map(|key| store.delete(key).map(u64::from)).sum();
+        let deleted: io::Result<u64> = self.write(delete_all).await;
+        let (deleted, mut metrics) = (deleted?, metrics.lock().unwrap_or_else(PoisonError::into_inner));
+        metrics.deletes += 1;
+        metrics.deleted_keys += deleted;
+        metrics.repeated_deletes += keys.len() as u64 - deleted;
+        Ok(())
     }
 
     /// Starts a listing. Returns the keys, and the task that ends with the listing's result.

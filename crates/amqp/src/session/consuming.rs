@@ -9,7 +9,7 @@ use super::handshake::SessionPhase;
 use super::header::Header;
 use super::reader::AmqpProtocolError;
 use super::request::{ANYONE_TAG, AmqpRequest, COMBINER_TAG, INBOX_TAG, queue_of};
-use super::{AmqpSession, CONSUME, SessionDelivery, SessionEvent};
+use super::{AmqpSession, CONSUME, STORED_WITH, SessionDelivery, SessionEvent};
 
 /// The state of the consumer on the shared `anyone` request queue. `wanted` is whether the host
 /// last asked for that queue to be consumed.
@@ -149,6 +149,7 @@ impl AmqpSession {
             source,
             body,
             redelivered: deliver.redelivered,
+            stored_with: header.id.and_then(|id| id.strip_prefix(STORED_WITH).map(str::to_owned)),
         }));
         Ok(())
     }

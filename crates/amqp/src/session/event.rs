@@ -40,6 +40,8 @@ pub struct SessionFrame<'a> {
     pub body: Vec<u8>,
     /// The TTL in milliseconds. `None` keeps the frame for as long as the queue exists.
     pub ttl_ms: Option<u32>,
+    /// The stamp of a stored delta, if the frame's writes are stored too. Only a broadcast has it.
+    pub stored_with: Option<&'a str>,
 }
 
 /// A message that the broker delivered from a queue.
@@ -53,6 +55,8 @@ pub struct SessionDelivery {
     pub body: Vec<u8>,
     /// Whether the broker may have delivered the message before.
     pub redelivered: bool,
+    /// The sender's [`SessionFrame::stored_with`].
+    pub stored_with: Option<String>,
 }
 
 /// An event that a session reports to its host.
@@ -67,6 +71,8 @@ pub enum SessionEvent {
         /// connected. If zero, there may be no peer to bootstrap from.
         servers: u32,
     },
+    /// The result of [`super::SessionLink::count_servers`].
+    Servers(u32),
     /// Publish outcomes by frame id. Each frame is reported once, in publish order.
     Settled(Vec<(u64, BrokerOutcome)>),
     /// A message arrived from a queue.

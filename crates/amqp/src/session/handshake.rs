@@ -3,7 +3,7 @@
 //!
 //! Requests are pipelined, because round trips to the broker dominate a cold start.
 
-use crate::{PREFETCH, Queue, Refusal, TAKE_OVER_MAX, is_of_no_queue, is_of_other_type};
+use crate::{PREFETCH, Queue, QueueType, Refusal, TAKE_OVER_MAX, is_of_no_queue, is_of_other_type};
 use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, connection, exchange, queue};
 use amq_protocol::types::{AMQPValue, FieldTable};
 
@@ -184,7 +184,11 @@ impl AmqpSession {
     fn queues(&self) -> Vec<Queue> {
         let Self { options: opening, .. } = self;
         let mut queues = Queue::shared(&opening.names, &opening.bounds);
-        queues.push(Queue::inbox(&opening.names, &opening.name, &opening.bounds, opening.inbox_expires_ms));
+        let mut inbox = Queue::inbox(&opening.names, &opening.name, &opening.bounds, opening.inbox_expires_ms);
+        if self.has_exclusive_inbox {
+            inbox.queue_type = Some(QueueType::Classic);
+        }
+        queues.push(inbox);
         queues
     }
 
@@ -240,9 +244,11 @@ impl AmqpSession {
     }
 
     fn declare_queue(&mut self, queue: Queue) {
+        let exclusive = self.has_exclusive_inbox && queue.name == self.inbox;
         let declare = queue::Declare {
             queue: queue.name.as_str().into(),
-            durable: true,
+            durable: !exclusive,
+            exclusive,
             arguments: table(
                 &queue.ways(self.unlimited)[self.declaration_variants.get(&queue.name).copied().unwrap_or_default()],
             ),
@@ -298,6 +304,7 @@ impl AmqpSession {
             AmqpRequest::Consume(tag) => self.on_consuming(tag),
             AmqpRequest::Cancel(tag) => self.on_cancel_ok(tag),
             AmqpRequest::CloseChannel => self.on_log_closed(),
+            AmqpRequest::CountServers => self.events.push_back(SessionEvent::Servers(consumers)),
             AmqpRequest::Suspend => self.on_suspended(),
             AmqpRequest::Declare(queue) if *queue == self.options.names.anyone => self.servers = consumers,
             AmqpRequest::Declare(queue) if *queue != self.inbox => {}

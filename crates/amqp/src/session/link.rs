@@ -33,6 +33,9 @@ pub struct LinkSettings {
     pub name: String,
     /// The time without a consumer after which the broker deletes the inbox.
     pub inbox_expires_ms: u64,
+    /// Whether the inbox is a transient, classic queue that the broker deletes with the connection.
+    /// An AMQP library cannot declare it.
+    pub has_exclusive_inbox: bool,
     /// The advice in error messages.
     pub hints: Hints,
     /// Whether the socket has `TCP_NODELAY`. Otherwise acknowledgements wait for the next write.
@@ -194,6 +197,13 @@ impl SessionLink {
     pub fn serve_anyone(&mut self, serve: bool) {
         if let Some(session) = self.active() {
             session.serve_anyone(serve);
+        }
+    }
+
+    /// Counts the consumers of the queue `anyone` again. [`SessionEvent::Servers`] follows.
+    pub fn count_servers(&mut self) {
+        if let Some(session) = self.active().filter(|session| session.phase == SessionPhase::Ready) {
+            session.declare_passive(CONSUME, AmqpRequest::CountServers, &session.options.names.anyone.clone());
         }
     }
 
@@ -360,6 +370,7 @@ impl SessionLink {
         let options = SessionOptions { address, names, bounds, name, inbox_expires_ms, heartbeat_s, connect_ms, birth };
         let mut session = AmqpSession::new(options, now_ms);
         (session.hints, session.expects_inbox) = (hints, self.has_inbox);
+        session.has_exclusive_inbox = self.settings.has_exclusive_inbox;
         if self.transport == LinkTransport::Library {
             session.writer = AmqpFrameWriter::for_library();
         }

@@ -6,7 +6,7 @@ use crate::{Birth, LogPosition, Names, Publication, Route, TAKE_OVER, TAKE_OVER_
 use amq_protocol::protocol::basic::{AMQPProperties, Publish};
 
 use super::writer::AmqpFrameWriter;
-use super::{BrokerOutcome, PUBLISH, SessionFrame};
+use super::{BrokerOutcome, PUBLISH, STORED_WITH, SessionFrame};
 
 /// The frames of a session that are queued or awaiting a confirm. Outcomes are reported in publish
 /// order.
@@ -32,6 +32,7 @@ struct QueuedPublish {
     /// that case, the frame is reported as unroutable.
     publication: Option<Publication>,
     kind: Option<String>,
+    stored_with: Option<String>,
     body: Vec<u8>,
 }
 
@@ -66,12 +67,13 @@ impl SessionOutbox {
             route => Publication::new(route, frame.ttl_ms, names, logged),
         };
         let kind = publication.as_ref().and_then(|publication| publication.kind(self.replayed));
-        self.waiting.push_back(QueuedPublish { id: frame.id, publication, kind, body: frame.body });
+        let stored_with = frame.stored_with.map(|stamp| format!("{STORED_WITH}{stamp}"));
+        self.waiting.push_back(QueuedPublish { id: frame.id, publication, kind, stored_with, body: frame.body });
     }
 
     /// Encodes all queued frames into `writer`.
     pub(super) fn write(&mut self, writer: &mut AmqpFrameWriter) {
-        while let Some(QueuedPublish { id, publication, kind, body }) = self.waiting.pop_front() {
+        while let Some(QueuedPublish { id, publication, kind, stored_with, body }) = self.waiting.pop_front() {
             let Some(publication) = publication else {
                 let outcome = Some(BrokerOutcome::Unroutable);
                 self.in_flight.push_back(InFlightPublish { id: Some(id), number: self.last, outcome });
@@ -89,6 +91,8 @@ impl SessionOutbox {
                 // The broker returns unroutable messages without their confirm sequence number. Put
                 // the number in the message id, so that a return can be matched to its frame.
                 properties = properties.with_message_id(number.to_string().into());
+            } else if let Some(id) = stored_with {
+                properties = properties.with_message_id(id.into());
             }
             let publish = Publish {
                 exchange: publication.exchange.into(),
@@ -175,7 +179,11 @@ mod tests {
         let names = Names::new("c").expect("it is a name");
         let mut outbox = SessionOutbox::new();
         for (id, route) in (10..).zip(routes) {
-            outbox.push(SessionFrame { id, route: *route, body: vec![1], ttl_ms: None }, &names, false);
+            outbox.push(
+                SessionFrame { id, route: *route, body: vec![1], ttl_ms: None, stored_with: None },
+                &names,
+                false,
+            );
         }
         outbox.write(&mut AmqpFrameWriter::new(4_096));
         outbox

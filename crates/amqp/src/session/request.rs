@@ -34,6 +34,8 @@ pub(super) enum AmqpRequest {
     Suspend,
     /// Polls the inbox's consumer count, to detect when an older session has stopped consuming it.
     PollInbox,
+    /// Reads the consumer count of the queue `anyone`.
+    CountServers,
     /// Starts the consumer with this tag.
     Consume(&'static str),
     Cancel(&'static str),
@@ -53,6 +55,7 @@ impl AmqpRequest {
             Self::Prefetch => "setting the prefetch count".to_owned(),
             Self::FindLog => format!("looking up the queue {}", names.log),
             Self::FindInbox => format!("looking up the queue {inbox}"),
+            Self::CountServers => format!("looking up the queue {}", names.anyone),
             Self::Probe => "checking the connection".to_owned(),
             Self::PollInbox => format!("taking over {inbox}"),
             Self::Consume(tag) | Self::Cancel(tag) => format!("consuming {}", queue_of(tag, names, inbox)),
@@ -69,7 +72,10 @@ impl AmqpRequest {
             | (Self::Bind(_), AMQPClass::Queue(queue::AMQPMethod::BindOk(_)))
             | (Self::Confirms, AMQPClass::Confirm(confirm::AMQPMethod::SelectOk(_)))
             | (Self::Prefetch | Self::Probe, AMQPClass::Basic(basic::AMQPMethod::QosOk(_)))
-            | (Self::PollInbox | Self::FindLog | Self::FindInbox, AMQPClass::Queue(queue::AMQPMethod::DeclareOk(_)))
+            | (
+                Self::PollInbox | Self::CountServers | Self::FindLog | Self::FindInbox,
+                AMQPClass::Queue(queue::AMQPMethod::DeclareOk(_)),
+            )
             | (Self::DeleteInbox, AMQPClass::Queue(queue::AMQPMethod::DeleteOk(_)))
             | (Self::CloseChannel | Self::Suspend, AMQPClass::Channel(channel::AMQPMethod::CloseOk(_))) => true,
             (Self::Declare(queue), AMQPClass::Queue(queue::AMQPMethod::DeclareOk(ok))) => ok.queue.as_str() == queue,

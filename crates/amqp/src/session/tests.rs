@@ -58,7 +58,7 @@ fn frame(id: u64, route: Route<&str>, body: &[u8]) -> SessionFrame<'static> {
         Route::Log => Route::Log,
         _ => Route::Everyone,
     };
-    SessionFrame { id, route, body: body.to_vec(), ttl_ms: None }
+    SessionFrame { id, route, body: body.to_vec(), ttl_ms: None, stored_with: None }
 }
 
 /// Returns broker output that exercises most frame types, and the non-delivery events that it

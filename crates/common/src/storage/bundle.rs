@@ -64,9 +64,14 @@ pub(super) fn encode(parts: impl Iterator<Item = BundlePart>) -> Vec<Bundle> {
 
 /// Appends a single bundle with all `parts` to `bytes`, regardless of the size limit.
 pub fn encode_whole(bytes: &mut Vec<u8>, parts: Vec<BundlePart>) {
-    bytes.reserve_exact(1 + parts.iter().map(BundlePart::stored_bytes).sum::<usize>());
+    bytes.reserve_exact(encoded_bytes(&parts));
     bytes.push(VERSION);
     parts.into_iter().for_each(|part| append(bytes, &part));
+}
+
+/// Returns the size of a bundle with these parts.
+pub(super) fn encoded_bytes(parts: &[BundlePart]) -> usize {
+    1 + parts.iter().map(BundlePart::stored_bytes).sum::<usize>()
 }
 
 fn append(bytes: &mut Vec<u8>, part: &BundlePart) {

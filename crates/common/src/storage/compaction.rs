@@ -41,9 +41,8 @@ impl Tuning {
     /// Thresholds for object stores, where size is unlimited but each request is billed.
     pub const OBJECT_STORE: Self = Self { waste_max: |live| live / 2 + SMALL_BYTES_MIN, blob_bytes_max: None };
 
-    /// Thresholds for stores that limit the size of a value, such as Spin's. Spin instances start
-    /// often and read all values each time, so a small state is rewritten as soon as a little of
-    /// the stored data is outdated.
+    /// Thresholds for key-value stores, which limit the size of a value. Each start reads all
+    /// values, so a small state is rewritten as soon as a little of the stored data is outdated.
     pub const KEY_VALUE: Self = Self {
         waste_max: |live| if live <= BUNDLE_BYTES_MAX / 2 { live / 32 } else { live + (1 << 20) },
         blob_bytes_max: Some(BUNDLE_BYTES_MAX),

@@ -215,8 +215,10 @@ pub(super) async fn remove_queue(connection: &Connection, name: &str) -> Result<
         return Ok(None);
     }
     let delete = async |channel: &Channel| channel.queue_delete(name.into(), QueueDeleteOptions::default()).await;
-    with_channel(connection, delete).await?.broker_context(|| format!("deleting {name}"))?;
-    Ok(Some(found))
+    match with_channel(connection, delete).await? {
+        Err(error) if is_exclusive(&error) => Ok(None),
+        deleted => deleted.broker_context(|| format!("deleting {name}")).map(|_| Some(found)),
+    }
 }
 
 /// Runs `work` on a fresh channel, since any broker error closes the channel. The channel is closed
@@ -291,6 +293,9 @@ async fn redeclare(
 
 pub(super) async fn inspect_queue(connection: &Connection, name: &str) -> Result<Found, BrokerError> {
     let result = with_channel(connection, async |channel: &Channel| declare_passive(channel, name).await).await?;
+    if result.as_ref().is_err_and(is_exclusive) {
+        return Ok(Found { name: name.to_owned(), exists: true, messages: None, consumers: None, flaw: None });
+    }
     let down = result.as_ref().err().filter(|error| is_node_down(error)).map(describe);
     let queue = or_absent(result, name)?;
     Ok(Found {
@@ -300,6 +305,13 @@ pub(super) async fn inspect_queue(connection: &Connection, name: &str) -> Result
         consumers: queue.as_ref().map(|queue| queue.consumers),
         flaw: down.map(Flaw::Down),
     })
+}
+
+/// Returns whether a queue is the inbox of a Spin instance, which the broker deletes by itself.
+fn is_exclusive(error: &lapin::Error) -> bool {
+    use lapin::protocol::{AMQPErrorKind, AMQPSoftError};
+    let locked = AMQPErrorKind::Soft(AMQPSoftError::RESOURCELOCKED);
+    matches!(error.kind(), lapin::ErrorKind::ProtocolError(error) if *error.kind() == locked)
 }
 
 fn or_absent<T>(result: Result<T, lapin::Error>, name: &str) -> Result<Option<T>, BrokerError> {

@@ -44,11 +44,13 @@ pub struct LifecycleProgress {
     pub start_deadline_ms: Option<u64>,
     /// The bootstrap timeout of a replica that starts once the checkpoint has been read.
     pub pending_start: Option<u32>,
+    /// When a bootstrapping replica that runs on demand next checks that a peer can still serve it.
+    pub recount_at: Option<Duration>,
     /// When the start began.
     pub began: Duration,
     /// How long the replica took to start and bootstrap, once it has.
     pub bootstrap_time: Option<Duration>,
-    /// When a replica that runs on demand is to leave, and when it leaves despite its triggers.
+    /// When a replica that runs on demand is to leave, and when it leaves despite unfinished work.
     pub idle: Option<(Duration, Duration)>,
     pub has_warned: bool,
 }

@@ -32,6 +32,8 @@ pub struct OpenRequest {
     /// The shared read that this request is subscribed to.
     pub read: Option<ReadId>,
     pub timer: Option<Duration>,
+    /// The number of the first delta that was taken after the request ran.
+    pub next_delta: Option<u64>,
 }
 
 pub enum RequestProgress {
@@ -82,7 +84,8 @@ pub struct OpenRequests {
     pub arrived: VecDeque<u32>,
     /// Whether a connection has just been lost, and writes wait for one attempt to replace it.
     pub awaits_reconnect: bool,
-    /// Those writes, and watches that arrived between invocations, which must not wake the replica.
+    /// Those writes, writes that wait for their instance's turn, and watches that arrived between
+    /// invocations, which must not wake the replica.
     pub postponed: BTreeSet<u32>,
     pub bootstrapping: Vec<u32>,
     pub polls: PollQueue<u32, Duration>,

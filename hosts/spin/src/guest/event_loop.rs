@@ -1,7 +1,7 @@
 //! Performs the runtime's commands and reports their results. The loop runs in the task of the
 //! request that started it, and ends when nothing is pending, so that Spin can drop the instance.
 
-use std::future::poll_fn;
+use std::future::{poll_fn, ready};
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
@@ -16,13 +16,14 @@ use spin_sdk::wit_bindgen::yield_async;
 use super::clock::sleep_ms;
 use super::connection::{BrokerConnection, SocketEvent};
 use super::instance::SpinInstance;
-use super::{fetch, log, values};
+use super::values::{Completion, StoreCommands};
+use super::{availability, fetch, log};
 
 /// The result of something that the loop waited for.
 enum Event {
     /// A request's task has called the runtime.
     Called,
-    Completed(u32, Outcome),
+    Completed(Vec<Completion>),
     Fetched(u32, Result<fetch::Fetched, String>),
     Socket(SocketEvent),
     Logged,
@@ -66,11 +67,14 @@ impl Drop for EventLoop {
 
 impl EventLoop {
     fn perform(&mut self, commands: Vec<Command>) {
-        let mut lines = Vec::new();
+        let (mut lines, mut store) = (Vec::new(), StoreCommands::default());
         for command in commands {
             match command {
                 Command::Broker(command) => self.connection.perform(command),
-                Command::Respond(response) => self.instance.respond(response, false),
+                Command::Respond(response) => {
+                    availability::note_activity();
+                    self.instance.respond(response, false);
+                }
                 Command::OpenStream(response) => self.instance.respond(response, true),
                 Command::WriteStream((id, text)) => self.instance.write_stream(id, &text),
                 Command::CloseStream(id) => self.instance.close_stream(id),
@@ -78,24 +82,33 @@ impl EventLoop {
                     let id = request.id;
                     self.pending.push(fetch::send(request).map(move |it| Event::Fetched(id, it)).boxed_local());
                 }
-                Command::ReadFile((id, _)) => self.begin(id, async { Err("a Spin guest has no files".to_owned()) }),
-                Command::StoreList(id) => self.begin(id, values::keys()),
-                Command::StoreGet((id, key)) => self.begin(id, values::get(key)),
-                Command::StorePut((id, key, value)) => self.begin(id, values::set(key, value)),
-                Command::StoreDelete((id, key)) => self.begin(id, values::delete(key)),
+                Command::ReadFile((id, _)) => {
+                    let failed = Outcome::Failed("a Spin guest has no files".to_owned());
+                    self.pending.push(ready(Event::Completed(vec![(id, failed)])).boxed_local());
+                }
+                Command::StoreList(id) => store.lists.push(id),
+                Command::StoreGet(command) => store.gets.push(command),
+                Command::StorePut(command) => store.puts.push(command),
+                Command::StoreDelete(command) => store.deletes.push(command),
                 Command::Log((_, line)) | Command::Stopped(Some(line)) => lines.push(line),
                 Command::Started | Command::Ready | Command::Suspended(_) | Command::Stopped(None) => {}
             }
         }
         self.pending.extend(self.connection.take_operations().map(|it| it.map(Event::Socket).boxed_local()));
+        if !store.is_empty() {
+            self.begin_store_commands(store);
+        }
         if !lines.is_empty() {
             self.pending.push(log::write(lines).map(|()| Event::Logged).boxed_local());
         }
     }
 
-    fn begin(&self, id: u32, operation: impl Future<Output = Result<Outcome, String>> + 'static) {
-        let completed = move |result: Result<_, _>| Event::Completed(id, result.unwrap_or_else(Outcome::Failed));
-        self.pending.push(operation.map(completed).boxed_local());
+    fn begin_store_commands(&self, commands: StoreCommands) {
+        let operation = async move {
+            availability::until_quiet().await;
+            Event::Completed(commands.perform().await)
+        };
+        self.pending.push(operation.boxed_local());
     }
 
     /// Keeps a timer that expires earlier, because an early `poll` is cheaper than a new timer.
@@ -124,7 +137,10 @@ impl EventLoop {
         let mut runtime = self.instance.runtime.borrow_mut();
         match event {
             Event::Called => self.pending.push(self.instance.called.wait().map(|()| Event::Called).boxed_local()),
-            Event::Completed(id, outcome) => runtime.complete(id, outcome),
+            Event::Completed(completions) => {
+                availability::note_activity();
+                completions.into_iter().for_each(|(id, outcome)| runtime.complete(id, outcome));
+            }
             Event::Fetched(id, Ok((status, headers, body))) => runtime.complete_fetch(id, status, &headers, body),
             Event::Fetched(id, Err(reason)) => runtime.complete(id, Outcome::Failed(reason)),
             Event::Socket(event) => match self.connection.handle(event) {

@@ -9,6 +9,7 @@ use dayfly_runtime::replica::api::Request;
 use dayfly_runtime::{HostRuntime, wit};
 use spin_sdk::variables;
 
+use super::availability;
 use super::signal::Signal;
 use crate::settings::{self, BrokerAccess, SpinSettings};
 
@@ -42,7 +43,11 @@ struct Mailbox {
 impl SpinInstance {
     /// Returns the instance. The first call reads Spin's variables and creates it.
     pub async fn get() -> Result<Rc<Self>, String> {
-        if let Some(known) = INSTANCE.with(|instance| instance.get().cloned()) {
+        let existing = || INSTANCE.with(|instance| instance.get().cloned());
+        if existing().is_none() {
+            availability::until_quiet().await;
+        }
+        if let Some(known) = existing() {
             return known;
         }
         let values = read_variables().await?;

@@ -1,41 +1,18 @@
 //! Performs the runtime's `store-*` commands on Spin's key-value store.
 //!
-//! Keys are listed through Spin's older, synchronous interface. In the current one, the SQLite
-//! store holds its process-wide lock until the guest has read the whole listing. Any other store
-//! call blocks its instance until it gets that lock, so a write in the listing instance would
-//! deadlock, and a listing instance that is merely busy would stall all others.
+//! With the default SQLite store, every call blocks its instance, and every write syncs the disk.
+//! The reads and the deletions of one turn are therefore combined into one call each.
 
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use dayfly_runtime::wit::Outcome;
+use futures_util::future::join_all;
 use spin_sdk::key_value::{Error, Store};
 
-use self::bindings::fermyon::spin::key_value as synchronous;
+use super::blocking_store;
 use super::clock::timeout_ms;
-
-mod bindings {
-    #![allow(missing_docs, reason = "Spin documents the interface")]
-    spin_sdk::wit_bindgen::generate!({
-        inline: "
-            package dayfly:spin;
-            world host {
-                import fermyon:spin/key-value@2.0.0;
-            }
-            package fermyon:spin@2.0.0 {
-                interface key-value {
-                    resource store {
-                        open: static func(label: string) -> result<store, error>;
-                        get-keys: func() -> result<list<string>, error>;
-                    }
-                    variant error { store-table-full, no-such-store, access-denied, other(string) }
-                }
-            }
-        ",
-        runtime_path: "spin_sdk::wit_bindgen::rt",
-        generate_all,
-    });
-}
 
 /// Label of the key-value store. `spin.toml` must grant access to it.
 const LABEL: &str = "default";
@@ -48,29 +25,92 @@ thread_local! {
     static STORE: OnceCell<Rc<Store>> = const { OnceCell::new() };
 }
 
+/// The id of a command, and the key that it names.
+pub type KeyCommand = (u32, String);
+
+/// The store commands of one turn.
+#[derive(Default)]
+pub struct StoreCommands {
+    pub puts: Vec<(u32, String, Vec<u8>)>,
+    pub gets: Vec<KeyCommand>,
+    pub deletes: Vec<KeyCommand>,
+    pub lists: Vec<u32>,
+}
+
+/// The outcome of the command with this id.
+pub type Completion = (u32, Outcome);
+
+impl StoreCommands {
+    pub fn is_empty(&self) -> bool {
+        self.puts.is_empty() && self.gets.is_empty() && self.deletes.is_empty() && self.lists.is_empty()
+    }
+
+    /// Performs the commands, and returns their outcomes.
+    pub async fn perform(self) -> Vec<Completion> {
+        let puts = self.puts.into_iter().map(async |(id, key, value)| completion(id, set(key, value).await));
+        let mut completions = join_all(puts).await;
+        completions.extend(get_all(self.gets).await);
+        completions.extend(delete_all(self.deletes).await);
+        for id in self.lists {
+            completions.push(completion(id, keys().await));
+        }
+        completions
+    }
+}
+
 /// Checks that the store responds.
 pub async fn ping() -> Result<(), String> {
     call(store().await?.exists(PING_KEY)).await.map(drop)
 }
 
-pub async fn get(key: String) -> Result<Outcome, String> {
+async fn get_all(commands: Vec<KeyCommand>) -> Vec<Completion> {
+    let mut found = BTreeMap::new();
+    if commands.len() > 1 && ping().await.is_ok() {
+        found.extend(blocking_store::get_many(LABEL, &keys_of(&commands)));
+    }
+    let gets = commands.into_iter().map(|(id, key)| {
+        let value = found.remove(&key);
+        async move {
+            match value {
+                Some(value) => (id, Outcome::Value(value)),
+                None => completion(id, get(key).await),
+            }
+        }
+    });
+    join_all(gets).await
+}
+
+async fn delete_all(commands: Vec<KeyCommand>) -> Vec<Completion> {
+    if commands.len() > 1 && ping().await.is_ok() && blocking_store::delete_many(LABEL, &keys_of(&commands)) {
+        return commands.into_iter().map(|(id, _)| (id, Outcome::Done)).collect();
+    }
+    join_all(commands.into_iter().map(async |(id, key)| completion(id, delete(key).await))).await
+}
+
+fn keys_of(commands: &[KeyCommand]) -> Vec<String> {
+    commands.iter().map(|(_, key)| key.clone()).collect()
+}
+
+fn completion(id: u32, result: Result<Outcome, String>) -> Completion {
+    (id, result.unwrap_or_else(Outcome::Failed))
+}
+
+async fn get(key: String) -> Result<Outcome, String> {
     call(store().await?.get(key)).await.map(|value| value.map_or(Outcome::Done, Outcome::Value))
 }
 
-pub async fn set(key: String, value: Vec<u8>) -> Result<Outcome, String> {
+async fn set(key: String, value: Vec<u8>) -> Result<Outcome, String> {
     call(store().await?.set(key, value)).await.map(|()| Outcome::Done)
 }
 
-pub async fn delete(key: String) -> Result<Outcome, String> {
+async fn delete(key: String) -> Result<Outcome, String> {
     call(store().await?.delete(key)).await.map(|()| Outcome::Done)
 }
 
-pub async fn keys() -> Result<Outcome, String> {
-    // A synchronous call blocks the instance and cannot time out, so do not make it while a remote
-    // store is unresponsive.
+async fn keys() -> Result<Outcome, String> {
+    // A synchronous call cannot time out, so do not make it while a remote store is unresponsive.
     ping().await?;
-    let keys = synchronous::Store::open(LABEL).and_then(|store| store.get_keys());
-    keys.map(Outcome::Keys).map_err(|error| format!("the key-value store {LABEL} failed to list its keys: {error:?}"))
+    blocking_store::keys(LABEL).map(Outcome::Keys)
 }
 
 async fn store() -> Result<Rc<Store>, String> {

@@ -22,8 +22,18 @@ fn connecting_to(addresses: BrokerAddresses) -> SessionLink {
 fn connecting_with(addresses: BrokerAddresses, setup_ms: Option<u64>) -> SessionLink {
     let SessionOptions { names, bounds, inbox_expires_ms, .. } = options();
     let (name, hints) = ("NAME".to_owned(), crate::Hints::GENERAL);
-    let settings =
-        LinkSettings { addresses, ca: None, names, bounds, name, inbox_expires_ms, hints, has_nodelay: true, setup_ms };
+    let settings = LinkSettings {
+        addresses,
+        ca: None,
+        names,
+        bounds,
+        name,
+        inbox_expires_ms,
+        has_exclusive_inbox: false,
+        hints,
+        has_nodelay: true,
+        setup_ms,
+    };
     let mut link = SessionLink::new(settings, LinkTransport::Library);
     link.connect(BIRTH, 0);
     link

@@ -1,0 +1,120 @@
+//! The names of a cluster's values in a key-value store.
+
+/// The current key separator, and the legacy one that is still read.
+const SEPARATORS: [char; 2] = [':', '/'];
+const DELTA_SUFFIX: &str = "-delta";
+/// Ends the stamp of a delta from a replica that had finished bootstrapping.
+pub(super) const COMPLETE_MARK: &str = "-complete";
+/// Separates a pass's id from the cursor at which its next step begins.
+const STEP_MARK: &str = "-pass-";
+/// Stands for the cursor after the last step.
+const END: &str = "end";
+
+/// What a key holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeyKind<'a> {
+    /// A frame of writes, which older versions stored instead of a delta.
+    Write,
+    Delta,
+    Checkpoint,
+    /// One step of a pass. `next` is `None` for its last.
+    Step {
+        pass: &'a str,
+        next: Option<&'a str>,
+    },
+    /// The keys that an unfinished pass replaces.
+    Plan {
+        pass: &'a str,
+    },
+    /// A claim to compact, made at this Unix time.
+    Lock {
+        at_ms: u64,
+    },
+}
+
+/// Builds and classifies the keys of one cluster.
+pub(super) struct StoreKeys {
+    /// The common prefix of the keys, once with each separator.
+    prefixes: [String; 2],
+}
+
+impl StoreKeys {
+    pub(super) fn new(cluster: &str) -> Self {
+        Self { prefixes: SEPARATORS.map(|separator| format!("dayfly{separator}{cluster}{separator}")) }
+    }
+
+    pub(super) fn checkpoint(&self, stamp: &str) -> String {
+        format!("{}state:{stamp}", self.prefixes[0])
+    }
+
+    pub(super) fn delta(&self, stamp: &str) -> String {
+        self.checkpoint(stamp) + DELTA_SUFFIX
+    }
+
+    /// The step's own `stamp` keeps two instances that take the same step from sharing a key.
+    pub(super) fn step(&self, pass: &str, next: Option<&str>, stamp: &str) -> String {
+        self.checkpoint(&format!("{pass}{STEP_MARK}{}_{stamp}", next.unwrap_or(END)))
+    }
+
+    pub(super) fn plan(&self, pass: &str) -> String {
+        format!("{}plan:{pass}", self.prefixes[0])
+    }
+
+    pub(super) fn lock(&self, at_ms: u64, stamp: &str) -> String {
+        format!("{}lock:{at_ms}-{stamp}", self.prefixes[0])
+    }
+
+    /// Returns the stamp in the key of a delta.
+    pub(super) fn stamp_of_delta<'a>(&self, key: &'a str) -> Option<&'a str> {
+        key.strip_prefix(&self.checkpoint(""))?.strip_suffix(DELTA_SUFFIX)
+    }
+
+    /// Returns `None` for a key that does not belong to this cluster.
+    pub(super) fn kind<'a>(&self, key: &'a str) -> Option<KeyKind<'a>> {
+        let split = |(prefix, separator): (&String, char)| key.strip_prefix(prefix)?.split_once(separator);
+        let (kind, name) = self.prefixes.iter().zip(SEPARATORS).find_map(split)?;
+        Some(match kind {
+            "write" => KeyKind::Write,
+            "plan" => KeyKind::Plan { pass: name },
+            "lock" => KeyKind::Lock { at_ms: name.split('-').next()?.parse().ok()? },
+            "state" if name.ends_with(DELTA_SUFFIX) => KeyKind::Delta,
+            "state" => match name.split_once(STEP_MARK) {
+                Some((pass, rest)) => KeyKind::Step { pass, next: rest.split('_').next().filter(|it| *it != END) },
+                None => KeyKind::Checkpoint,
+            },
+            _ => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn keys_round_trip(stamp in "[0-9a-f]{16}-[0-9a-f]{1,4}", next in prop::option::of("[0-9a-f]{32}-[0-9a-f]{16}"), at_ms: u64) {
+            let (keys, pass, next) = (StoreKeys::new("c"), &*stamp, next.as_deref());
+            for (key, kind) in [
+                (keys.checkpoint(&stamp), KeyKind::Checkpoint),
+                (keys.delta(&stamp), KeyKind::Delta),
+                (keys.step(pass, next, &stamp), KeyKind::Step { pass, next }),
+                (keys.plan(pass), KeyKind::Plan { pass }),
+                (keys.lock(at_ms, &stamp), KeyKind::Lock { at_ms }),
+            ] {
+                prop_assert_eq!(keys.kind(&key), Some(kind));
+                prop_assert_eq!(StoreKeys::new("cc").kind(&key), None);
+            }
+        }
+
+        #[test]
+        fn any_state_key_is_loaded(name in ".*") {
+            let key = format!("dayfly:c:state:{name}");
+            let kind = StoreKeys::new("c").kind(&key);
+            let is_state = matches!(kind, Some(KeyKind::Checkpoint | KeyKind::Delta | KeyKind::Step { .. }));
+            prop_assert!(is_state);
+        }
+    }
+}

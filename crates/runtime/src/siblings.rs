@@ -1,0 +1,98 @@
+//! Keeps *siblings*, the instances that share a store, from storing each other's writes again.
+//!
+//! An instance stores a write batch first, and then publishes it with the stamp of its latest
+//! delta. A receiver that has found one such delta in its own store knows that the sender is a
+//! sibling, and omits the sender's stamped frames from its journal.
+
+use std::time::Duration;
+
+use dayfly_common::storage::DeltaStamp;
+
+use crate::clock::steady;
+use crate::replica::shared_store;
+use crate::replica::types::Frame;
+use crate::runtime::HostRuntime;
+use crate::state::siblings::{HeldFrame, Kinship, SiblingLookup};
+use crate::state::storage::poll_job;
+
+/// How long a slow store can delay a frame.
+const HOLD_MAX: Duration = Duration::from_millis(250);
+/// How often to look for an instance's deltas. One may have been compacted already.
+const LOOKUPS_MAX: u8 = 3;
+/// How many instances are remembered. Beyond that, all are looked up again.
+const INSTANCES_MAX: usize = 1_024;
+
+impl HostRuntime {
+    /// Publishes frames in order. Writes whose responses wait for the broker are stored first.
+    pub(crate) fn publish_once_stored(&mut self, frames: Vec<Frame>) {
+        let storage = &mut self.storage;
+        let is_about_to_store = storage.is_shared && storage.wants_delta && !storage.is_behind;
+        if !(is_about_to_store && self.driver.unanswered() > 0) && storage.siblings.held_frames.is_empty() {
+            return frames.into_iter().for_each(|frame| self.link.publish(frame, None));
+        }
+        let (delta, until) = (storage.next_delta(), steady() + HOLD_MAX);
+        storage.siblings.held_frames.extend(frames.into_iter().map(|frame| HeldFrame { frame, delta, until }));
+        storage.wants_delta = true;
+    }
+
+    /// Handles a frame that its sender stored before the delta with this stamp, or in it.
+    pub(crate) fn note_stored_frame(&mut self, stamp: DeltaStamp, body: &[u8]) {
+        let Some(checkpoints) = self.storage.checkpoints.clone().filter(|_| self.storage.is_shared) else { return };
+        let siblings = &mut self.storage.siblings;
+        let instance = stamp.instance().to_owned();
+        if siblings.last_stamp.as_ref().is_some_and(|own| own.instance() == instance) {
+            return;
+        }
+        if siblings.instances.len() >= INSTANCES_MAX {
+            siblings.instances.clear();
+        }
+        match siblings.instances.entry(instance.clone()).or_insert(Kinship::Unproven(0)) {
+            Kinship::Sibling(seen_at) => {
+                *seen_at = steady();
+                shared_store::note_frame(body);
+            }
+            Kinship::Unproven(LOOKUPS_MAX..) => {}
+            Kinship::Unproven(lookups) => {
+                *lookups += 1;
+                let body = body.to_vec();
+                siblings.lookups.push(Some(Box::pin(async move {
+                    SiblingLookup { instance, is_found: checkpoints.has_delta(&stamp).await == Ok(true), body }
+                })));
+            }
+        }
+    }
+
+    /// Handles the deltas that were stored while this instance loaded, and so after its inbox was
+    /// created. With one from a complete replica, the store and the inbox have all that a bootstrap
+    /// could fetch.
+    pub(crate) fn note_running_siblings(&mut self, stamps: &[DeltaStamp]) {
+        let siblings = stamps.iter().map(|stamp| (stamp.instance().to_owned(), Kinship::Sibling(steady())));
+        self.storage.siblings.instances.extend(siblings);
+        if stamps.iter().any(DeltaStamp::is_from_complete_replica) {
+            self.take(shared_store::finish_bootstrap());
+        }
+    }
+
+    /// Finishes lookups, and publishes the frames that have waited. Returns whether there were any.
+    pub(crate) fn advance_siblings(&mut self) -> bool {
+        let siblings = &mut self.storage.siblings;
+        for lookup in siblings.lookups.iter_mut().filter_map(poll_job).filter(|lookup| lookup.is_found) {
+            siblings.instances.insert(lookup.instance, Kinship::Sibling(steady()));
+            shared_store::note_frame(&lookup.body);
+        }
+        siblings.lookups.retain(Option::is_some);
+        self.send_store_commands();
+        let mut has_published = false;
+        while let Some(held) = self.storage.siblings.held_frames.front() {
+            let is_stored = self.storage.has_stored(held.delta);
+            if !is_stored && !self.storage.is_behind && steady() < held.until {
+                break;
+            }
+            let siblings = &mut self.storage.siblings;
+            let stamp = siblings.last_stamp.as_ref().filter(|_| is_stored).map(|stamp| &*stamp.0);
+            siblings.held_frames.pop_front().into_iter().for_each(|held| self.link.publish(held.frame, stamp));
+            has_published = true;
+        }
+        has_published
+    }
+}

@@ -1,0 +1,39 @@
+//! Keeps slow work from making Spin start more instances.
+//!
+//! An instance is unavailable from accepting a request until all its tasks wait. If none is
+//! available, each further request starts another instance, which loads the whole database. Work
+//! that blocks or computes for long must therefore not directly follow the arrival of a request.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use dayfly_runtime::clock::steady;
+use spin_sdk::wit_bindgen::yield_async;
+
+use super::clock::sleep_ms;
+
+/// How long after its last activity the instance counts as available.
+const QUIET_MS: u64 = 1;
+/// How often slow work waits for that. By default Spin gives an instance 16 requests at a time.
+const WAITS_MAX: usize = 16;
+
+thread_local! {
+    static ACTIVE_AT: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// Records that a request has arrived, or that Spin has I/O to do for this instance.
+pub fn note_activity() {
+    ACTIVE_AT.set(steady());
+}
+
+/// Waits until slow work can begin without delaying a response or making the instance unavailable.
+pub async fn until_quiet() {
+    for _ in 0..WAITS_MAX {
+        // The task of a request that Spin has just accepted runs first.
+        yield_async().await;
+        if steady() >= ACTIVE_AT.get() + Duration::from_millis(QUIET_MS) {
+            return;
+        }
+        sleep_ms(QUIET_MS).await;
+    }
+}
