@@ -272,7 +272,7 @@ impl Members {
         });
     }
 
-    /// Returns whether the state has matched that of a running, complete member other than `except`.
+    /// Returns whether the state has matched a running, complete member's, ignoring `except`.
     pub fn has_matched_peer(&self, except: &str, now: Timestamp) -> bool {
         let is_running = |member: Member<'_>| member.complete && self.presence(member, now) == MemberPresence::Awake;
         let mut matched = self.sync_states.iter().filter(|(name, source)| *name != except && source.included.is_some());

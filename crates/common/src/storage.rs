@@ -16,7 +16,7 @@
 //! can share a store with this version. They used `/` as the key separator, which some stores
 //! reject. Such keys are still loaded and compacted.
 //!
-//! A replica with a store of its own compacts with each checkpoint, as [`compaction`] decides.
+//! A replica with a private store compacts with each checkpoint, as [`compaction`] decides.
 //! [`shared`] compacts a store that several instances use.
 
 pub mod bundle;

@@ -13,7 +13,7 @@ use crate::state::lifecycle::RuntimePhase;
 
 /// How long an idle replica keeps trying to send its writes. They are in the store already.
 const SEND_MAX: Duration = Duration::from_secs(5);
-/// How long unfinished work can keep an idle replica awake: enough for a webhook call and one retry.
+/// How long unfinished work can keep an idle replica awake: enough for two webhook calls.
 const WORK_MAX: Duration = Duration::from_secs(30);
 /// How often an idle replica checks whether that work has finished.
 const WORK_CHECK: Duration = Duration::from_millis(50);

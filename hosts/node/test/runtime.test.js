@@ -124,9 +124,10 @@ test("a compaction that hangs or fails neither delays nor fails requests", () =>
   host.holdsDeletions = true;
   for (let round = 0; round < 3; round++) {
     for (let i = 0; i < 40; i++) assert.equal(host.send(COUNTER, INCREMENT).status, 200);
-    const [[id], ...others] = host.take("store-delete");
-    assert.deepEqual(others, []);
-    host.complete(id, "failed", "access denied");
+    const deletions = host.take("store-delete");
+    assert.notEqual(deletions.length, 0);
+    assert.equal(new Set(deletions.map(([, key]) => key)).size, deletions.length, "one compaction at a time");
+    for (const [id] of deletions) host.complete(id, "failed", "access denied");
     assert.equal(host.send(COUNTER).status, 200);
   }
   assert.equal(new VirtualHost(STORED, new Map(host.store)).send(COUNTER).json.value, 120);

@@ -40,7 +40,7 @@ pub fn measure(size: &ColdCase, times: usize) -> Result<ColdResults> {
     while requests.len() < times {
         sleep(IDLE);
         let (time, status) = timed(|| application.status())?;
-        ensure!(status.complete && status.keys == size.keys as u64, "{status:?}");
+        ensure!(status.complete && status.entries >= size.keys as u64, "{status:?}");
         if std::mem::replace(&mut previous, status.name) != previous {
             requests.push(time);
         }

@@ -14,6 +14,7 @@ use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_test_support::poll::await_that;
 use dayfly_tests::client::RawHttpClient;
+use dayfly_tests::counter::CounterFunction;
 use dayfly_tests::function::SimulatedFunction;
 use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use dayfly_tests::process::{DayflyProcess, program_file};
@@ -232,6 +233,38 @@ fn short_invocation_saves_its_write_before_the_freeze() -> Result<()> {
         function.kill()?;
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "needs RabbitMQ, Garage and the packaged hosts: cargo xtask test --ci"]
+fn cold_start_sends_a_node_what_only_the_bucket_has() -> Result<()> {
+    let garage = &Garage::start()?;
+    let settings = [("DAYFLY_DATA", DATA), ("DAYFLY_CONFIRM", "stored"), ("DAYFLY_FILL_SECONDS", "30")];
+    for invoke in [invoke_new_function, invoke_new_layer] {
+        let cluster = fresh_cluster("bucket");
+        let first = function(garage, &cluster, &settings[1..])?;
+        first.post(VISITS, &json!({"increment": 1}))?.value()?;
+        first.kill()?;
+        let node = NodeProcess::start(&cluster, "node", &[])?;
+        node.await_ready()?;
+        let variables = [&garage.variables()[..], &settings].concat();
+        let _second = invoke(&cluster, &variables)?;
+        await_that("the node has the write", || Ok(node.client()?.get(VISITS)?.json()?["value"] == 1))?;
+        node.leave()?;
+    }
+    Ok(())
+}
+
+fn invoke_new_function(cluster: &str, variables: &[(&str, &str)]) -> Result<SimulatedFunction> {
+    let function = SimulatedFunction::start(cluster, variables)?;
+    function.get(VISITS)?;
+    Ok(function)
+}
+
+fn invoke_new_layer(cluster: &str, variables: &[(&str, &str)]) -> Result<SimulatedFunction> {
+    let function = SimulatedFunction::start_code(&CounterFunction::Layer.code()?, cluster, variables)?;
+    function.invoke(json!({"op": "read"}))?.response()?;
+    Ok(function)
 }
 
 fn program(garage: &Garage) -> Result<Command> {

@@ -154,7 +154,7 @@ fn trigger_fires_in_the_invocation_that_reaches_its_threshold() -> Result<()> {
     Ok(())
 }
 
-/// Checks that one invocation gives a node the write that the function made before the node started.
+/// Checks that one invocation sends a node the write that the function made before it started.
 fn check_later_node(function: &SimulatedFunction, cluster: &str, invoke: impl Fn() -> Result<()>) -> Result<()> {
     function.await_frozen()?;
     let node = NodeProcess::start(cluster, "node", &[])?;
@@ -167,7 +167,7 @@ fn check_later_node(function: &SimulatedFunction, cluster: &str, invoke: impl Fn
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
-fn next_invocation_gives_a_later_node_the_only_copy() -> Result<()> {
+fn next_invocation_sends_a_later_node_the_only_copy() -> Result<()> {
     for kind in [Layer, Npm, NpmUnwrapped] {
         let cluster = fresh_cluster("short");
         let function = SimulatedFunction::start_code(&kind.code()?, &cluster, &[])?;
@@ -186,19 +186,16 @@ fn next_invocation_gives_a_later_node_the_only_copy() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
-fn cold_start_gives_a_node_what_only_the_checkpoint_has() -> Result<()> {
-    for kind in [Layer, Npm] {
-        let (cluster, data) = (fresh_cluster("short"), ScratchPath::new("short"));
-        let variables = [("DAYFLY_DATA", data.to_str().context("a path")?), ("DAYFLY_FILL_SECONDS", "30")];
-        let first = SimulatedFunction::start_code(&kind.code()?, &cluster, &variables)?;
-        call(&first, json!({"op": "write"}))?;
-        first.kill()?;
-        let node = NodeProcess::start(&cluster, "node", &[])?;
-        node.await_ready()?;
-        let second = SimulatedFunction::start_code(&kind.code()?, &cluster, &variables)?;
-        assert_eq!(call(&second, json!({"op": "read"}))?, json!({"value": 1}), "{kind:?}");
-        await_that("the node has the write", || Ok(node.client()?.get(PATH)?.json()?["value"] == 1))?;
-        node.leave()?;
-    }
-    Ok(())
+fn cold_start_sends_a_node_what_only_the_directory_has() -> Result<()> {
+    let (cluster, data) = (fresh_cluster("short"), ScratchPath::new("short"));
+    let variables = [("DAYFLY_DATA", data.to_str().context("a path")?), ("DAYFLY_FILL_SECONDS", "30")];
+    let first = SimulatedFunction::start_code(&Npm.code()?, &cluster, &variables)?;
+    call(&first, json!({"op": "write"}))?;
+    first.kill()?;
+    let node = NodeProcess::start(&cluster, "node", &[])?;
+    node.await_ready()?;
+    let second = SimulatedFunction::start_code(&Npm.code()?, &cluster, &variables)?;
+    assert_eq!(call(&second, json!({"op": "read"}))?, json!({"value": 1}));
+    await_that("the node has the write", || Ok(node.client()?.get(PATH)?.json()?["value"] == 1))?;
+    node.leave()
 }

@@ -83,6 +83,20 @@ impl Deadline {
 }
 
 impl Replica {
+    /// Once the replica has bootstrapped, checks its checkpoint, and joins and sends the writes
+    /// from before a long freeze or outage.
+    fn restore_earlier_writes(&mut self, turn: &mut Turn<'_>) {
+        if self.node.is_awake && self.node.repair.is_complete() {
+            self.node.check_checkpoint(turn);
+        }
+        if self.node.is_awake && self.node.repair.is_complete() {
+            self.unsent.restore_pre_freeze_state(&mut self.node);
+        }
+        if self.is_due(Deadline::Unsent, turn.now) {
+            self.unsent.resend(&mut self.node, &mut self.folding.lost_writes, turn);
+        }
+    }
+
     /// Runs the replication work whose deadlines have passed.
     pub(super) fn work(&mut self, turn: &mut Turn<'_>) {
         self.node.members.expire(turn.now);
@@ -101,18 +115,14 @@ impl Replica {
         if self.is_due(Deadline::CombinerSilent, turn.now) {
             self.node.bypass_combiner(turn);
         }
+        if self.node.loading.pre_freeze_store.is_some() {
+            // A repair that is due would otherwise postpone the writes from before the freeze.
+            self.restore_earlier_writes(turn);
+        }
         if self.node.is_awake {
             repair::tick(&mut self.node, turn);
-            if self.node.repair.is_complete() {
-                self.node.check_checkpoint(turn);
-            }
-            if self.node.repair.is_complete() {
-                self.unsent.restore_pre_freeze_state(&mut self.node);
-            }
         }
-        if self.is_due(Deadline::Unsent, turn.now) {
-            self.unsent.resend(&mut self.node, &mut self.folding.lost_writes, turn);
-        }
+        self.restore_earlier_writes(turn);
         if self.node.is_awake && self.node.is_consistent() && self.unsent.is_empty() {
             self.claims.release_orphans(&mut self.node, turn);
         }

@@ -98,8 +98,8 @@ struct OutputValue {
 }
 
 impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
-    /// Requests a pass if the stored values hold a folded writer, or if the state has shrunk to half
-    /// its size at the previous pass. `retired` calls the component's `folding.retired`.
+    /// Requests a pass if the stored values hold a folded writer, or if the state has shrunk to
+    /// half its size at the previous pass. `retired` calls the component's `folding.retired`.
     pub fn check_outdated(&self, state_bytes: usize, retired: impl FnOnce(&[String]) -> Vec<String>) {
         let former_bytes = self.known_base().and_then(|base| base.pass.rsplit('-').next()?.parse::<usize>().ok());
         let has_shrunk = former_bytes.is_some_and(|former| state_bytes < former.saturating_sub(WASTE_MIN) / 2);
@@ -180,7 +180,7 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         Ok(())
     }
 
-    /// Records the size of the base, which stays a good estimate after another instance replaces it.
+    /// Records the size of the base. It stays a good estimate after another instance's pass.
     pub(super) fn measure_base(&self) {
         self.base_bytes.set(self.known_base_bytes());
     }
@@ -276,8 +276,8 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         }
     }
 
-    /// Picks half of [`WRITES_MAX`], and then each delta that adds little, so that a merged delta is
-    /// rarely merged again.
+    /// Picks half of [`WRITES_MAX`], and then each delta that adds little, so that a merged
+    /// delta is rarely merged again.
     fn smallest_deltas(&self) -> Vec<String> {
         let known = self.known.borrow();
         let mut deltas: Vec<_> = known.iter().filter(|(_, value)| value.chunks.is_some()).collect();

@@ -20,7 +20,7 @@ use crate::store_client::StoreClient;
 
 /// How often the replica may announce that it is still loading.
 const ANNOUNCE_EVERY: Duration = Duration::from_millis(200);
-/// In a shared store, a delta waits this long for a further write, and at most `COLLECT_MAX` in all.
+/// In a shared store, a delta waits this long for a further write, up to `COLLECT_MAX`.
 const COLLECT_QUIET: Duration = Duration::from_millis(1);
 const COLLECT_MAX: Duration = Duration::from_millis(4);
 

@@ -74,7 +74,8 @@ fn load_is_exactly_once_despite_replica_and_loader_kills() {
     let up = EphemeralUpProcess::start(&["--replicas", "8", "--ephemeral", "--mean-life", "2"]);
     let initial_members: Value = run(&up.1, &["members", "--json"]).json();
     let initial_members = initial_members["members"].as_array().expect("a list");
-    assert_eq!(initial_members.len(), 8, "{initial_members:?}");
+    // A replica may have been replaced already.
+    assert!(initial_members.len() >= 8, "{initial_members:?}");
     // Use small batches, so that replicas are often killed while a batch is in flight.
     let args = ["load", file.path(), "--batch", "20", "--mark", "loaded", "--settle", "2", "--json"];
     let child = program(&up.1, &args).spawn().expect("the program can be started");

@@ -14,7 +14,7 @@ use super::clock::sleep_ms;
 
 /// How long after its last activity the instance counts as available.
 const QUIET_MS: u64 = 1;
-/// How often slow work waits for that. By default Spin gives an instance 16 requests at a time.
+/// How often slow work waits for that. By default Spin sends an instance 16 requests at a time.
 const WAITS_MAX: usize = 16;
 
 thread_local! {

@@ -41,6 +41,7 @@ pub fn with_peer(node: &mut Node, sender: FrameSender<'_>, turn: &mut Turn<'_>) 
 pub fn with_combiner(node: &mut Node, sender: FrameSender<'_>, turn: &mut Turn<'_>) {
     let (from, FrameSender { complete, root, .. }) = (sender.name(), sender);
     if root == node.store.root() {
+        first_contact::note_digest(node, sender, turn.now);
         node.include(from, root);
         return node.repair.agree(from, complete, turn.now);
     }
