@@ -168,7 +168,8 @@ impl SimOracle {
         node_model.to_reapply.extend(unsettled.into_iter().map(delta_of));
         let before_reset = std::mem::take(&mut node_model.view);
         if before_reset != ExpectedState::default() {
-            node_model.before_reset = Some(before_reset);
+            // A second reset may come before the first one's state has been restored.
+            node_model.before_reset.get_or_insert_default().join_view(&before_reset);
         }
         node_model.deferred_removals.clear();
         node_model.writer = None;
