@@ -1,5 +1,5 @@
-//! Serves hosts whose replicas share one store: skips stored writes, and rebuilds stored values
-//! in small steps.
+//! Serves hosts whose replicas share one store: skips stored writes, and rebuilds stored values in
+//! small steps.
 
 use dayfly_crypto::SealDestination;
 

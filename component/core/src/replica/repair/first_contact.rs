@@ -1,9 +1,9 @@
 //! Repairs early between replicas that have never compared their states.
 //!
-//! Repair normally waits, to let writes in flight arrive. But a write from a checkpoint, or from before the peer
-//! had an inbox, is not in flight, and a short-lived replica may hold its only copy. That replica
-//! sends a repair request, which shows the peer what it lacks, and keeps running while the peer
-//! fetches it. Each step happens at most once per incarnation of a peer.
+//! Repair normally waits, to let writes in flight arrive. But a write from a checkpoint, or from
+//! before the peer had an inbox, is not in flight, and a short-lived replica may hold its only
+//! copy. That replica sends a repair request, which shows the peer what it lacks, and keeps running
+//! while the peer fetches it. Each step happens at most once per incarnation of a peer.
 
 use crate::member::MemberPresence;
 use crate::repair::sharing::PlannedRequest;
