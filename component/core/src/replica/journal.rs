@@ -1,10 +1,10 @@
 //! Produces state deltas for a host that persists every change before a response reveals it.
 //!
-//! A delta is computed by comparing the state with a summary of its previous version, so writes and
-//! joins need not report to the journal. The entry of a dot never changes, which leaves two kinds
-//! of change: a dot is seen for the first time, or its entry is removed.
+//! The entry of a dot never changes, which leaves two kinds of change: a dot is seen for the first
+//! time, or its entry is removed. The first is found by comparing the causal context with its
+//! previous version, and the store records the second.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::node::Node;
 use crate::effect::Part;
@@ -32,6 +32,36 @@ pub struct DeltaJournal {
 struct Reported {
     seen: Intervals,
     dead: Intervals,
+    /// The dots that the store had seen then. A sibling may have stored others.
+    examined: Intervals,
+}
+
+impl Reported {
+    /// Returns the dots of `writer` that were first seen or removed since the last call.
+    fn advance(&mut self, store: &Store, writer: WriterId, unlinked: Option<&Intervals>) -> Intervals {
+        let Some(seen) = store.seen(writer) else { return Intervals::default() };
+        let mut candidates = seen.subtract(&self.examined);
+        self.examined = seen.clone().into_owned();
+        unlinked.into_iter().for_each(|seqs| candidates.extend(&seqs.intersect(&seen)));
+        // A replaced inline total was its writer's only entry, so it precedes all live ones.
+        let mut dead = seen.clip(0, store.live(writer).next().map_or(u64::MAX, |first| first - 1));
+        for (low, high) in candidates.iter() {
+            dead.extend(&Intervals::span(low, high).subtract(&store.live_intervals(writer, low, high)));
+        }
+        let mut changed = insert_new(&mut self.seen, &candidates);
+        changed.extend(&insert_new(&mut self.dead, &dead));
+        changed
+    }
+}
+
+/// Inserts `seqs` into `all`, and returns those that were new.
+fn insert_new(all: &mut Intervals, seqs: &Intervals) -> Intervals {
+    let mut new = Intervals::default();
+    for (low, high) in seqs.iter() {
+        new.extend(&Intervals::span(low, high).subtract(&all.clip(low, high)));
+    }
+    all.extend(&new);
+    new
 }
 
 impl DeltaJournal {
@@ -68,19 +98,15 @@ impl DeltaJournal {
         if self.digest.replace(store.root()) == Some(store.root()) {
             return changed;
         }
-        for (_, range) in store.changed_since(self.save_version) {
-            let writer = range.low.writer;
-            let (Some((low, high)), Some(seen)) = (range.span_of(writer), store.seen(writer)) else { continue };
-            let seen = seen.clip(low, high);
-            let dead = seen.subtract(&store.live_intervals(writer, low, high));
+        let unlinked = store.take_unlinked();
+        let writers = BTreeSet::from_iter(store.changed_since(self.save_version).map(|(_, range)| range.low.writer));
+        for writer in writers {
             let reported = self.writers.entry(writer).or_default();
-            for (present, reported) in [(seen, &mut reported.seen), (dead, &mut reported.dead)] {
-                let added = present.subtract(reported);
-                reported.extend(&added);
-                changed.extend_writer(writer, &added);
-            }
+            changed.extend_writer(writer, &reported.advance(store, writer, unlinked.of(writer)));
         }
-        self.writers.retain(|writer, _| store.seen(*writer).is_some());
+        if self.writers.len() > store.writer_count() {
+            self.writers.retain(|writer, _| store.seen(*writer).is_some());
+        }
         self.save_version = store.end_save_version();
         changed
     }

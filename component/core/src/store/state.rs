@@ -395,6 +395,18 @@ impl Store {
         entry
     }
 
+    pub(super) fn note_unlinked(&mut self, writer: u32, seq: u64) {
+        if let Some(unlinked) = &mut self.unlinked {
+            unlinked.insert_span(self.writers.get(writer).id(), seq, seq);
+        }
+    }
+
+    /// Returns the dots whose entries have left the table since the last call, and keeps recording
+    /// them. A rollback may have restored some. Inline counter totals are not in the table.
+    pub fn take_unlinked(&mut self) -> DotSet {
+        self.unlinked.replace(DotSet::default()).unwrap_or_default()
+    }
+
     /// Removes an entry like `unlink`, but keeps the cell even if it becomes empty, for callers
     /// that insert another entry next.
     pub(super) fn unlink_keeping_cell(&mut self, slot: u32) -> Entry {
@@ -430,6 +442,7 @@ impl Store {
         self.touch(cell, &entry.payload);
         self.note_for_retries(cell, (writer, seq), &entry.payload, true);
         self.cells[cell].entries.remove_at(place);
+        self.note_unlinked(writer, seq);
         let removed = self.writers.get_mut(writer).remove_live(seq, self.save_version);
         assert_eq!(
             removed.slot(writer),

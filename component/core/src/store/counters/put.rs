@@ -132,6 +132,7 @@ impl Store {
         if !self.replace_entry(slot, new, cells) {
             return false;
         }
+        self.note_unlinked(writer, old.seq());
         joined.replace(1, self.writers.get_mut(writer).move_live(old, new.seq, new.spans, self.save_version));
         true
     }
