@@ -23,12 +23,14 @@ pub mod bundle;
 pub mod compaction;
 mod keys;
 pub mod shared;
+mod stamp;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, poll_fn};
 use std::task::Poll;
 
+pub use self::stamp::{DeltaStamp, ReceivedStamps};
 use futures_util::FutureExt;
 use futures_util::future::maybe_done;
 
@@ -60,22 +62,6 @@ pub struct SavedParts {
     pub version: u64,
     /// The pieces of the state that changed since the version passed to `checkpoint.save`.
     pub parts: Vec<BundlePart>,
-}
-
-/// The part of a delta's key that identifies it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DeltaStamp(pub String);
-
-impl DeltaStamp {
-    /// Returns the id of the instance that stored the delta.
-    pub fn instance(&self) -> &str {
-        self.0.split('-').next().unwrap_or_default()
-    }
-
-    /// Returns whether that instance's replica had finished bootstrapping.
-    pub fn is_from_complete_replica(&self) -> bool {
-        self.0.ends_with(keys::COMPLETE_MARK)
-    }
 }
 
 /// One instance's handle to a cluster's checkpoints in a shared key-value store.
@@ -172,6 +158,20 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     /// # Errors
     /// Fails if the store does.
     pub async fn load_new(&self) -> Result<LoadedValues, String> {
+        self.load_unread(|_| true).await
+    }
+
+    /// Like [`Self::load_new`], but also skips the values whose writes have arrived as frames.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn load_missed(&self, received: &ReceivedStamps) -> Result<LoadedValues, String> {
+        // Only an instance that has read all planned values may continue a pass.
+        let is_plan = |key: &str| matches!(self.keys.kind(key), Some(KeyKind::Plan { .. }));
+        self.load_unread(|key| !is_plan(key) && !received.covers(keys::stamp(key))).await
+    }
+
+    async fn load_unread(&self, is_wanted: impl Fn(&str) -> bool) -> Result<LoadedValues, String> {
         let mut loaded = LoadedValues::default();
         // Add values to `known` only on success. Otherwise a later compaction could delete data
         // that the caller never merged.
@@ -179,7 +179,7 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         let mut is_whole = false;
         while !std::mem::replace(&mut is_whole, true) {
             let mut keys = self.values.keys().await?;
-            keys.retain(|key| !matches!(self.keys.kind(key), None | Some(KeyKind::Lock { .. })));
+            keys.retain(|key| !matches!(self.keys.kind(key), None | Some(KeyKind::Lock { .. })) && is_wanted(key));
             keys.retain(|key| !self.has_read(key) && !read.contains_key(key) && !loaded.broken.contains(key));
             for keys in keys.chunks(BATCH_MAX) {
                 for (key, value) in keys.iter().zip(join_all(keys.iter().map(|key| self.values.get(key))).await?) {

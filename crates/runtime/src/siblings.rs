@@ -17,6 +17,8 @@ use crate::state::storage::poll_job;
 
 /// How long a slow store can delay a frame.
 const HOLD_MAX: Duration = Duration::from_millis(250);
+/// How long before its turn an instance ends its standby, so that its writes see the siblings'.
+const CATCH_UP_TIME: Duration = Duration::from_millis(2);
 /// How often to look for an instance's deltas. One may have been compacted already.
 const LOOKUPS_MAX: u8 = 3;
 /// How many instances are remembered. Beyond that, all are looked up again.
@@ -42,6 +44,9 @@ impl HostRuntime {
         let instance = stamp.instance().to_owned();
         if siblings.last_stamp.as_ref().is_some_and(|own| own.instance() == instance) {
             return;
+        }
+        if !self.storage.wants_reread {
+            siblings.received.note(&stamp);
         }
         if siblings.instances.len() >= INSTANCES_MAX {
             siblings.instances.clear();
@@ -70,6 +75,23 @@ impl HostRuntime {
         self.storage.siblings.instances.extend(siblings);
         if stamps.iter().any(DeltaStamp::is_from_complete_replica) {
             self.take(shared_store::finish_bootstrap());
+        }
+    }
+
+    /// Returns how long the host may stop serving this instance, to leave new requests to its
+    /// siblings. Their frames then arrive together, which is much cheaper than one by one.
+    pub fn standby_time(&self) -> Option<Duration> {
+        let (requests, siblings) = (&self.requests, &self.storage.siblings);
+        let has_work = requests.open.len() > requests.postponed.len()
+            || !self.operations.is_empty()
+            || self.driver.unsettled() > 0
+            || self.storage.compaction.is_stepping;
+        if has_work || !self.is_serving() {
+            None
+        } else if requests.open.is_empty() {
+            siblings.idle_standby()
+        } else {
+            siblings.next_turn_at?.checked_sub(steady() + CATCH_UP_TIME)
         }
     }
 

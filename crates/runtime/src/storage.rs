@@ -84,7 +84,7 @@ impl HostRuntime {
         }
         let has_recovered = self.driver.is_linked() && !self.is_blocked && self.driver.is_complete();
         if self.storage.job.is_none() && has_recovered && self.is_serving() && take(&mut self.storage.wants_reread) {
-            self.storage.job = Some(self.storage.reread(Rc::clone(checkpoints)));
+            self.storage.job = Some(self.storage.read_missed(Rc::clone(checkpoints)));
         }
     }
 

@@ -87,6 +87,11 @@ impl StoreKeys {
     }
 }
 
+/// Returns the end of a `state` key, which begins with the stamp of its value.
+pub(super) fn stamp(key: &str) -> &str {
+    key.rsplit([':', '_']).next().unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -3,18 +3,20 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use dayfly_common::storage::DeltaStamp;
+use dayfly_common::storage::{DeltaStamp, ReceivedStamps};
 
 use crate::clock::steady;
 use crate::replica::types::Frame;
 use crate::state::storage::Job;
 
 /// How long a sibling counts as writing after its latest frame.
-const WRITING_FOR: Duration = Duration::from_millis(250);
+const WRITING_FOR: Duration = Duration::from_millis(400);
 /// How long an instance leaves the store to each such sibling between its own writes.
 const TURN: Duration = Duration::from_millis(5);
 /// The most turns that it waits for.
 const TURNS_MAX: usize = 15;
+/// With this many writing siblings, an instance without requests leaves new ones to them.
+const CROWD: usize = 3;
 
 /// Whether another instance uses this instance's store.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,6 +47,8 @@ pub struct HeldFrame {
 pub struct Siblings {
     /// The instances that have announced deltas, by id.
     pub instances: BTreeMap<String, Kinship>,
+    /// The frames that arrived before the broker last failed, or so far if it has recovered.
+    pub received: ReceivedStamps,
     pub lookups: Vec<Option<Job<SiblingLookup>>>,
     pub held_frames: VecDeque<HeldFrame>,
     /// The stamp of this instance's latest delta.
@@ -65,10 +69,18 @@ impl Siblings {
     /// Makes later writes wait for one turn of each writing sibling. Every sibling receives each
     /// frame, and the store commits one delta at a time, so few large ones are much cheaper.
     pub fn take_turn(&mut self) {
-        if self.next_turn_at.is_none() {
-            let turns = self.writing_count().min(TURNS_MAX) as u32;
-            self.next_turn_at = (turns > 0).then(|| steady() + TURN * turns);
+        if self.next_turn_at.is_none() && self.writing_count() > 0 {
+            self.next_turn_at = Some(steady() + self.round());
         }
+    }
+
+    /// Returns how long an instance without requests should take no new ones.
+    pub fn idle_standby(&self) -> Option<Duration> {
+        (self.writing_count() >= CROWD).then(|| 2 * self.round())
+    }
+
+    fn round(&self) -> Duration {
+        TURN * self.writing_count().min(TURNS_MAX) as u32
     }
 
     pub fn due(&self) -> Option<Duration> {

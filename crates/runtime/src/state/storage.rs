@@ -195,6 +195,12 @@ impl CheckpointJobs {
         Box::pin(async move { StorageJobResult::Reread(checkpoints.load_new().await) })
     }
 
+    /// Returns a job that reads what other instances have stored since the broker failed.
+    pub fn read_missed(&self, checkpoints: SharedCheckpoints) -> StorageJob {
+        let received = self.siblings.received.clone();
+        Box::pin(async move { StorageJobResult::Reread(checkpoints.load_missed(&received).await) })
+    }
+
     /// Begins to store the changes as a delta, unless they need a checkpoint. Returns the held
     /// output if there are no changes.
     pub fn begin_delta(&mut self, checkpoints: SharedCheckpoints, is_complete: bool) -> Vec<HeldOutput> {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use dayfly_runtime::clock::steady;
 use spin_sdk::wit_bindgen::yield_async;
 
-use super::clock::sleep_ms;
+use super::clock::{block, sleep_ms};
 
 /// How long after its last activity the instance counts as available.
 const QUIET_MS: u64 = 1;
@@ -26,12 +26,25 @@ pub fn note_activity() {
     ACTIVE_AT.set(steady());
 }
 
+/// Leaves new requests to other instances, unless this one is active. Spin still counts it as
+/// available and starts no other, so a request that no instance takes waits until it continues.
+pub fn stand_by(time: Duration) {
+    if is_quiet() {
+        block(time);
+        note_activity();
+    }
+}
+
+fn is_quiet() -> bool {
+    steady() >= ACTIVE_AT.get() + Duration::from_millis(QUIET_MS)
+}
+
 /// Waits until slow work can begin without delaying a response or making the instance unavailable.
 pub async fn until_quiet() {
     for _ in 0..WAITS_MAX {
         // The task of a request that Spin has just accepted runs first.
         yield_async().await;
-        if steady() >= ACTIVE_AT.get() + Duration::from_millis(QUIET_MS) {
+        if is_quiet() {
             return;
         }
         sleep_ms(QUIET_MS).await;

@@ -1,6 +1,7 @@
 //! Timers, based on WASI.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use spin_sdk::wasip3::clocks::monotonic_clock;
@@ -8,6 +9,12 @@ use spin_sdk::wasip3::clocks::monotonic_clock;
 /// Sleeps for `ms` milliseconds.
 pub async fn sleep_ms(ms: u64) {
     monotonic_clock::wait_for(ms.saturating_mul(1_000_000)).await;
+}
+
+/// Sleeps without letting Spin run any other task of this instance, or pass it a request.
+pub fn block(time: Duration) {
+    let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+    wasi::clocks::monotonic_clock::subscribe_duration(nanos).block();
 }
 
 /// Awaits a future, or returns `None` if it takes longer than `ms` milliseconds.

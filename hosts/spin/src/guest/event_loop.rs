@@ -27,6 +27,8 @@ enum Event {
     Fetched(u32, Result<fetch::Fetched, String>),
     Socket(SocketEvent),
     Logged,
+    /// The instance has had no work for long enough to stand by.
+    Quiet,
 }
 
 struct EventLoop {
@@ -35,12 +37,13 @@ struct EventLoop {
     /// The operations in progress, and always one wait for [`Event::Called`].
     pending: FuturesUnordered<LocalBoxFuture<'static, Event>>,
     timer: Option<(Duration, LocalBoxFuture<'static, ()>)>,
+    awaits_quiet: bool,
 }
 
 /// Runs until the runtime has no timer and no operation in progress.
 pub async fn run(instance: Rc<SpinInstance>) {
     let connection = BrokerConnection::new(instance.broker.clone());
-    let mut this = EventLoop { instance, connection, pending: FuturesUnordered::new(), timer: None };
+    let mut this = EventLoop { instance, connection, pending: FuturesUnordered::new(), timer: None, awaits_quiet: false };
     this.handle(Event::Called);
     loop {
         let Turn { commands, timeout_ms } = this.instance.runtime.borrow_mut().poll();
@@ -50,6 +53,7 @@ pub async fn run(instance: Rc<SpinInstance>) {
             Some(0) => yield_async().await,
             _ => this.set_timer(timeout_ms),
         }
+        this.consider_standby();
         for event in this.next_events(timeout_ms != Some(0)).await {
             this.handle(event);
         }
@@ -111,6 +115,13 @@ impl EventLoop {
         self.pending.push(operation.boxed_local());
     }
 
+    fn consider_standby(&mut self) {
+        if !self.awaits_quiet && self.instance.runtime.borrow().standby_time().is_some() {
+            self.awaits_quiet = true;
+            self.pending.push(availability::until_quiet().map(|()| Event::Quiet).boxed_local());
+        }
+    }
+
     /// Keeps a timer that expires earlier, because an early `poll` is cheaper than a new timer.
     fn set_timer(&mut self, timeout_ms: Option<u32>) {
         let Some(ms) = timeout_ms.map(u64::from) else { return };
@@ -148,6 +159,10 @@ impl EventLoop {
                 Err(reason) => runtime.fail_connection(reason),
             },
             Event::Logged => {}
+            Event::Quiet => {
+                self.awaits_quiet = false;
+                runtime.standby_time().into_iter().for_each(availability::stand_by);
+            }
         }
     }
 }

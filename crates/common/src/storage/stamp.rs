@@ -1,0 +1,48 @@
+//! The stamps that identify stored values: an instance id, and a counter in hexadecimal.
+
+use std::collections::BTreeMap;
+
+use super::keys;
+
+/// The part of a delta's key that identifies it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeltaStamp(pub String);
+
+impl DeltaStamp {
+    /// Returns the id of the instance that stored the delta.
+    pub fn instance(&self) -> &str {
+        self.0.split('-').next().unwrap_or_default()
+    }
+
+    /// Returns whether that instance's replica had finished bootstrapping.
+    pub fn is_from_complete_replica(&self) -> bool {
+        self.0.ends_with(keys::COMPLETE_MARK)
+    }
+}
+
+/// How many instances [`ReceivedStamps`] remembers. Beyond that, it starts again.
+const INSTANCES_MAX: usize = 1_024;
+
+/// The latest stamp in the frames of each instance. A replica that has received those frames has
+/// the writes in that instance's earlier values.
+#[derive(Clone, Debug, Default)]
+pub struct ReceivedStamps(BTreeMap<String, u64>);
+
+impl ReceivedStamps {
+    /// Records the stamp of a received frame.
+    pub fn note(&mut self, stamp: &DeltaStamp) {
+        if self.0.len() >= INSTANCES_MAX {
+            self.0.clear();
+        }
+        self.0.extend(parse(&stamp.0).map(|(instance, counter)| (instance.to_owned(), counter)));
+    }
+
+    pub(super) fn covers(&self, stamp: &str) -> bool {
+        parse(stamp).is_some_and(|(instance, counter)| self.0.get(instance).is_some_and(|latest| counter <= *latest))
+    }
+}
+
+fn parse(stamp: &str) -> Option<(&str, u64)> {
+    let mut fields = stamp.split('-');
+    Some((fields.next()?, u64::from_str_radix(fields.next()?, 16).ok()?))
+}
