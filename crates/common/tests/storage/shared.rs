@@ -1,5 +1,6 @@
 //! Tests the compaction of a shared store, whose steps any instance may take or abandon.
 
+use dayfly_common::storage::ReceivedStamps;
 use dayfly_common::storage::shared::{CompactionSource, ScannedParts, StepStart};
 
 use super::*;
@@ -222,4 +223,18 @@ fn instance_that_rejects_a_planned_value_does_not_continue_the_pass() {
     while block_on(step(&older, &mut partial, 0)).unwrap() {}
     while block_on(step(&first, &mut replica, 0)).unwrap() {}
     assert_eq!(state_of(&store), state);
+}
+
+#[test]
+fn reread_skips_the_values_whose_frames_have_arrived() {
+    let (store, mut received) = (working_store(), ReceivedStamps::default());
+    let [reader, heard, unheard] = ["r", "h", "u"].map(|name| block_on(start(&store, name, 1)).unwrap().0);
+    let write = |to: &Checkpoints, dot| block_on(to.store_delta(delta(&Dots::from([(dot, true)])), true)).unwrap();
+    write(&heard, (1, 1));
+    received.note(&write(&heard, (1, 2)));
+    write(&heard, (1, 3));
+    write(&unheard, (2, 1));
+    let mut replica = ModelReplica { dots: Dots::new(), step_dots: 1 };
+    replica.merge_loaded(&block_on(reader.load_missed(&received)).unwrap());
+    assert_eq!(Vec::from_iter(replica.dots.into_keys()), [(1, 3), (2, 1)]);
 }
