@@ -109,9 +109,23 @@ def check_bucket_access():
     return errors
 
 
+def check_first_deployment():
+    """Checks that a new account accepts the defaults, and a replica every cluster name."""
+    parameter = re.compile(r'^(?:  |variable ")(cluster|concurrency)[:"](.*?)^(?:}|  \w+:$)', re.I | re.M | re.S)
+    patterns = {"cluster": re.escape("[a-z0-9._-]{1,64}"), "concurrency": r"Default: 0\n|default += -1\n"}
+    errors = 0
+    for file in [*DIRECTORY.rglob("*.tf"), *DIRECTORY.rglob("template.yaml")]:
+        for name, block in parameter.findall(file.read_text()):
+            if not re.search(patterns[name.lower()], block):
+                print(f"{file.relative_to(DIRECTORY)}: {name} does not match {patterns[name.lower()]}")
+                errors += 1
+    return errors
+
+
 # SAM generates ReplicaUrl from the function's URL config, and Fn::ForEach declares Slot.
 function_errors = check_sam("sam/template.yaml", ["ReplicaUrl", "Slot"]) + check_terraform("terraform")
 layer_errors = check_sam("layer/template.yaml") + check_terraform("layer")
 bucket_errors = check_terraform("bucket") + check_bucket_access()
 bucket_errors += sum(check_sam(f"{name}/template.yaml", has_secret=False) for name in ["bucket", "bucket/node"])
-sys.exit(1 if function_errors + layer_errors + bucket_errors + check_memory() + check_cors() else 0)
+common_errors = check_memory() + check_cors() + check_first_deployment()
+sys.exit(1 if function_errors + layer_errors + bucket_errors + common_errors else 0)

@@ -30,8 +30,8 @@ variable "cluster" {
   default     = "main"
 
   validation {
-    condition     = can(regex("^[A-Za-z0-9._-]{1,64}$", var.cluster))
-    error_message = "The cluster name must have 1 to 64 letters, digits, dots, underscores or hyphens."
+    condition     = can(regex("^[a-z0-9._-]{1,64}$", var.cluster))
+    error_message = "The cluster name must have 1 to 64 lower-case letters, digits, dots, underscores or hyphens."
   }
 }
 

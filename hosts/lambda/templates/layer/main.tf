@@ -34,6 +34,11 @@ variable "cluster" {
   description = "The name of the cluster that the replicas join."
   type        = string
   default     = "main"
+
+  validation {
+    condition     = can(regex("^[a-z0-9._-]{1,64}$", var.cluster))
+    error_message = "The cluster name must have 1 to 64 lower-case letters, digits, dots, underscores or hyphens."
+  }
 }
 
 variable "data_bucket" {

@@ -19,6 +19,7 @@ Parameters:
   Cluster:
     Type: String
     Default: main
+    AllowedPattern: "[a-z0-9._-]{1,64}"
     Description: The name of the cluster that the replicas join.
   DataBucket:
     Type: String

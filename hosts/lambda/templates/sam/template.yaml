@@ -76,7 +76,7 @@ Parameters:
     Default: main
     Description: >-
       Cluster name. Clusters with different names share no data, even on the same broker
-    AllowedPattern: "[A-Za-z0-9._-]{1,64}"
+    AllowedPattern: "[a-z0-9._-]{1,64}"
   DataBucket:
     Type: String
     Default: ""
@@ -160,7 +160,7 @@ Parameters:
       Maximum size of the database, in MiB
   Concurrency:
     Type: Number
-    Default: 20
+    Default: 0
     MinValue: 0
     MaxValue: 1000
     Description: >-

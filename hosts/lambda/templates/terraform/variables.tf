@@ -57,8 +57,8 @@ variable "cluster" {
   default     = "main"
 
   validation {
-    condition     = can(regex("^[A-Za-z0-9._-]{1,64}$", var.cluster))
-    error_message = "The cluster name must be 1 to 64 letters, digits, dots, underscores and hyphens."
+    condition     = can(regex("^[a-z0-9._-]{1,64}$", var.cluster))
+    error_message = "The cluster name must be 1 to 64 lower-case letters, digits, dots, underscores and hyphens."
   }
 }
 
@@ -157,7 +157,7 @@ variable "store_mib" {
 variable "concurrency" {
   description = "Reserved concurrency, which caps the number of concurrent environments and thus the cost. -1 means no limit. Allow twice the number of replicas kept awake, one for each open watch, and capacity for requests. Must be -1 unless the account's concurrency quota leaves 100 unreserved."
   type        = number
-  default     = 20
+  default     = -1
 }
 
 variable "architecture" {

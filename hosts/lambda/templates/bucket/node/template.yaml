@@ -13,7 +13,7 @@ Parameters:
   Cluster:
     Type: String
     Default: main
-    AllowedPattern: "[A-Za-z0-9._-]{1,64}"
+    AllowedPattern: "[a-z0-9._-]{1,64}"
     Description: The name of the cluster that the replicas join.
 
 Resources:
