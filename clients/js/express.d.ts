@@ -20,8 +20,8 @@ export interface SessionStoreOptions {
   /** The deadline of each request to the database. Default: the client's if set, or else 1800. */
   deadlineMs?: number;
   /**
-   * What a login or logout does while the broker is away. With "accept", the default, it takes
-   * effect at one replica, and at the others after the outage. With "fail", it fails.
+   * What a login, change or logout does while the broker is away. With "accept", the default, it
+   * takes effect at one replica, and at the others after the outage. With "fail", it fails.
    */
   outage?: "accept" | "fail";
   /** Whether loading a session waits for changes made at other servers. Default: "best-effort". */

@@ -221,6 +221,10 @@ impl bucket::Guest for ReplicaComponent {
         let (parts, effects) = with_replica(Replica::snapshot);
         (parts, effects.into())
     }
+
+    fn discard() -> Effects {
+        with_replica(Replica::discard).into()
+    }
 }
 
 impl journal::Guest for ReplicaComponent {

@@ -101,6 +101,12 @@ export interface Settings {
   /** The directory in which the state is saved. Only replicas that use RabbitMQ can share one. */
   data: string;
   saveSeconds: number;
+  bucketRegion: string;
+  bucketEndpoint: string;
+  bucketAddressing: "path" | "virtual";
+  bucketAccessKeyId: string;
+  bucketSecretAccessKey: string;
+  bucketSessionToken: string;
   freezeOnExit: boolean;
   logLevel: "off" | "error" | "warn" | "info" | "debug" | "trace";
   logFormat: "text" | "json";

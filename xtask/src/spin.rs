@@ -26,7 +26,7 @@ const TEMPLATE_FILES: [&str; 2] = ["spin.toml", "spinapp.yaml"];
 
 /// The only imports that a guest may have: the replica, the interfaces that Spin provides, and the
 /// HTTP client for trigger webhooks.
-pub const GUEST_IMPORTS: [&str; 12] = [
+pub const GUEST_IMPORTS: [&str; 13] = [
     "dayfly:replica",
     "fermyon:spin/key-value",
     "spin:key-value",
@@ -37,6 +37,8 @@ pub const GUEST_IMPORTS: [&str; 12] = [
     "wasi:clocks",
     "wasi:http/client",
     "wasi:http/types",
+    // An instance blocks to leave requests to its siblings.
+    "wasi:io/poll",
     "wasi:keyvalue/batch",
     "wasi:keyvalue/store",
     "wasi:random",

@@ -5,7 +5,7 @@ import { checkOptions, checkStore } from "./error.js";
 import { checkFresh } from "./fresh.js";
 import { HoldingWindow, ignoreBusy } from "./held-hits.js";
 import { sleep, timing } from "./time.js";
-import { ACCEPT_INCOMPLETE, bestEffort, urgent, WITH_DEADLINES } from "./urgent.js";
+import { ACCEPT_INCOMPLETE, bestEffort, confirmed, urgent, WITH_DEADLINES } from "./urgent.js";
 import { FixedWindow, total } from "./windows.js";
 
 /**
@@ -58,7 +58,7 @@ class StoredSessions {
   #ttlMs;
   #waitMs;
   #fresh;
-  /** The options of reads, of logins and logouts, and of other writes. */
+  /** The options of reads, of renewals, and of all other writes. */
   #calls;
   /**
    * The session objects that were loaded or saved. Saving one is never a first save, even after
@@ -82,8 +82,8 @@ class StoredSessions {
     this.#ttlMs = ttlMs;
     this.#waitMs = waitMs;
     this.#fresh = fresh;
-    const [read, write] = [urgent({ deadlineMs }), bestEffort({ deadlineMs })];
-    this.#calls = { read, write, login: outage === "accept" ? write : read };
+    const call = { deadlineMs };
+    this.#calls = { read: urgent(call), renewal: bestEffort(call), write: confirmed(outage, call) };
   }
 
   markStored(/** @type {string} */ id, /** @type {SessionData} */ session) {
@@ -121,7 +121,7 @@ class StoredSessions {
         { type: "lwwregister", key, set: text, expiresIn },
         isFirst ? { type: "dwflag", key, enable: true, expiresIn } : { type: "dwflag", key, expire: true, expiresIn },
       ],
-      isFirst ? this.#calls.login : this.#calls.write,
+      this.#calls.write,
     );
     this.markStored(id, session);
   }
@@ -141,7 +141,7 @@ class StoredSessions {
       { type: "dwflag", key, expire: true, expiresIn },
     ]);
     // If the replica has no room for more unconfirmed writes, a later request renews the session.
-    await this.#db.batch([...renewal], this.#calls.write).catch(ignoreBusy);
+    await this.#db.batch([...renewal], this.#calls.renewal).catch(ignoreBusy);
   }
 
   async destroy(/** @type {string} */ id) {
@@ -150,12 +150,12 @@ class StoredSessions {
     try {
       await this.#db.batch(
         [data, { type: "dwflag", key, disable: true, expiresIn: LOGOUT_SECONDS }],
-        this.#calls.login,
+        this.#calls.write,
       );
     } catch (error) {
       if (error.code !== "store_full") throw error;
       // There is no room to record the logout, but a session without a flag is invalid too.
-      await this.#db.batch([data, { type: "dwflag", key, delete: true }], this.#calls.login);
+      await this.#db.batch([data, { type: "dwflag", key, delete: true }], this.#calls.write);
     }
   }
 

@@ -13,6 +13,7 @@ export const LOCAL = Symbol("local");
  * @property {(path: string, sessionToken: string, parser: {parse(text: string): any}) =>
  *   {json?: any} | undefined} cached
  *   Serves the value of a key, from a cache if it is unchanged, or returns undefined.
+ * @property {() => number} timeLeftMs The time until a function's deadline, or Infinity.
  * @property {() => Error | undefined} closedError Returns a new error once the replica is closed.
  * @property {(isFailure: boolean) => void} onClose Set by the client.
  */

@@ -8,7 +8,7 @@ import { LossDetector, probe } from "./loss.js";
 import { sendNamed } from "./names.js";
 import { Session } from "./session.js";
 import { aborted, sleep, timing, within } from "./time.js";
-import { ACCEPT_INCOMPLETE, URGENT, URGENT_DEADLINE_MS } from "./urgent.js";
+import { ACCEPT_INCOMPLETE, OUTAGE, SLOW_BROKER_MS, URGENT, URGENT_DEADLINE_MS } from "./urgent.js";
 import { Waiver } from "./waiver.js";
 
 export const CALL_OPTIONS = ["signal", "deadlineMs", "onRetry"];
@@ -18,6 +18,10 @@ export const WRITE_OPTIONS = [...CALL_OPTIONS, "idempotencyKey", "observed", "co
 const CONFIRMATIONS = ["local", "best-effort", "broker", "stored"];
 /** With several URLs, the share of its deadline after which an urgent call tries the next one. */
 const URGENT_ATTEMPT_SHARE = 0.7;
+/** How long a replica may take to show that it is running, after a request to it has timed out. */
+const HEALTH_CHECK_MS = 400;
+/** An attempt needs this much of a function's remaining time. */
+const LAST_ATTEMPT_MS = 500;
 const BACKOFF_FIRST_MS = 100;
 const BACKOFF_MAX_MS = 2000;
 /** How long a replica may wait for the session's writes before the client checks for a loss. */
@@ -104,10 +108,11 @@ export class Transport {
     const own = wantsKey ? this.#keys.take() : undefined;
     const call = { ...request, body, confirm, headers: this.#headers(request, options, own?.key), inDoubt: false };
     call.isUrgent = options[URGENT];
+    call.outage = request.write ? options[OUTAGE] : undefined;
     call.acceptIncomplete = options[ACCEPT_INCOMPLETE] ?? this.#options.acceptIncomplete;
     if (fresh) call.headers.set(FRESH_HEADER, fresh);
     try {
-      const response = await this.#retry(call, options);
+      const response = await this.#retry(call, options).catch((error) => this.#awaitSlowBroker(call, options, error));
       if (!call.headers.has("dayfly-retry")) own?.release();
       return response;
     } catch (cause) {
@@ -117,10 +122,37 @@ export class Transport {
     }
   }
 
+  /**
+   * Makes one long attempt after an urgent call has used up its default deadline at a replica that
+   * is running. That replica responds as soon as the broker does, or turns out to be down.
+   */
+  async #awaitSlowBroker(call, options, error) {
+    const hasOwnDeadline = (options.deadlineMs ?? this.#options.deadlineMs) !== undefined;
+    const waitsForBroker = call.isUrgent && (call.outage || call.headers.get(FRESH_HEADER) === "best-effort");
+    const mayRepeat = !call.inDoubt || call.headers.has("idempotency-key");
+    if (call.timedOutAt === undefined || hasOwnDeadline || !waitsForBroker || !mayRepeat) throw error;
+    if (!(await this.#isRunning(this.#urls[call.timedOutAt], options.signal))) throw error;
+    this.#current = call.timedOutAt;
+    call.isLastAttempt = true;
+    return this.#retry(call, { ...options, deadlineMs: SLOW_BROKER_MS });
+  }
+
+  async #isRunning(url, signal) {
+    if (this.#local) return this.#local.timeLeftMs() > LAST_ATTEMPT_MS;
+    const request = { path: "/healthz", headers: this.#headers({}, {}) };
+    const { error, retry } = await this.#attempt(url, request, HEALTH_CHECK_MS, 0, signal);
+    // The response need not be JSON.
+    return !error || (!retry && error.status !== undefined);
+  }
+
   /** Sets `request.inDoubt` once some attempt at a write may have been applied. */
   async #retry(request, options) {
-    const { signal, deadlineMs, onRetry, timeoutMs } = this.withDefaults(options);
-    const end = timing.now() + deadlineMs;
+    const { signal, deadlineMs, onRetry, ...defaults } = this.withDefaults(options);
+    const timeoutMs = request.isLastAttempt ? (this.#options.timeoutMs ?? deadlineMs) : defaults.timeoutMs;
+    // A watch may continue in a function's next invocation.
+    let functionEnd =
+      timing.now() + (this.#local && !request.stream && !request.poll ? this.#local.timeLeftMs() : Infinity);
+    let end = Math.min(timing.now() + deadlineMs, functionEnd);
     const left = () => end - timing.now();
     const { headers, poll } = request;
     /** @type {import("./loss.js").Get} */
@@ -159,6 +191,7 @@ export class Transport {
         result = await this.#attempt(url, request, limitMs, seconds, signal);
       }
       request.inDoubt ||= request.write && (!result.error || result.inDoubt);
+      request.timedOutAt = result.error?.code === "timeout" ? index : undefined;
       if (!result.error) {
         this.#losses.dismiss(after);
         const header = (/** @type {string} */ name) => result.headers.get(name) ?? "";
@@ -168,6 +201,11 @@ export class Transport {
       // If the deadline cut this attempt short, keep the previous error, which is more informative.
       if (!error || result.error.code !== "timeout" || limitMs === timeoutMs) error = result.error;
       const { inDoubt } = request;
+      const timeLeft = result.headers?.get("dayfly-time-left-ms");
+      if (timeLeft && !request.stream && !poll) {
+        functionEnd = timing.now() + Number(timeLeft);
+        end = Math.min(end, functionEnd + LAST_ATTEMPT_MS);
+      }
       // Never drop a caller-supplied key: an earlier call may already have used it.
       if (error.code === "needs_upgrade" && headers.has("idempotency-key") && !inDoubt && !options.idempotencyKey) {
         headers.delete("idempotency-key");
@@ -175,12 +213,13 @@ export class Transport {
       }
       if (error.code === "confirm_forbidden" && options[URGENT] && request.confirm) {
         request.confirm = undefined;
+        request.outage &&= "fail";
         continue;
       }
       // A watch reconnects just as its token expires, when the callback may still return the old
       // one.
       const mayRenew = request.isResumed && error.status === 401 && typeof this.#options.token === "function";
-      if (!result.retry && !mayRenew) break;
+      if ((!result.retry && !mayRenew) || request.isLastAttempt) break;
       if (held && result.error.code === "not_yet") {
         held.add(url);
         hasWaited ||= deadlineMs - left() >= 1000;
@@ -216,7 +255,9 @@ export class Transport {
       if (options[URGENT] && error.code === "busy" && rounds >= 1) break;
       const waiting = request.until && error.code === "not_yet";
       if (!waiting) onRetry?.(error);
-      if (Number.isInteger(rounds)) await sleep(Math.max(0, Math.min(left(), backoffMs(waiting ? 1 : rounds))), signal);
+      const pauseMs = Number.isInteger(rounds) ? Math.max(0, Math.min(left(), backoffMs(waiting ? 1 : rounds))) : 0;
+      if (timing.now() + pauseMs + LAST_ATTEMPT_MS > functionEnd) break;
+      if (pauseMs > 0) await sleep(pauseMs, signal);
       // Timers may fire a little early. An attempt that the deadline cuts short leaves a write in
       // doubt.
       if (left() < (options[URGENT] ? 100 : 5)) break;
@@ -313,7 +354,8 @@ export class Transport {
     if (closed) return { error: closed, retry: false, inDoubt: false };
     // An embedded engine may lack AbortController.
     const controller = globalThis.AbortController ? new AbortController() : undefined;
-    const preferences = [request.prefer, request.confirm && `confirm=${request.confirm}`, `wait=${seconds}`];
+    const { prefer, confirm, outage } = request;
+    const preferences = [prefer, confirm && `confirm=${confirm}`, outage && `outage=${outage}`, `wait=${seconds}`];
     request.headers.set("prefer", preferences.filter(Boolean).join(", "));
     /** @type {(base: object) => import("./names.js").Send} */
     const sender = (base) => (path) => this.#exchange(url, { ...base, path }, controller?.signal);
@@ -403,6 +445,8 @@ function explain(error, { headers, inDoubt, until, isSessionAhead }) {
   }
   if (inDoubt) {
     error.outcome = "unknown";
+    // What a rejected retry says about itself is not true of the call.
+    error.message = error.message.replace(/(;|, so) nothing was applied/, "");
     error.message += " (the write may have been applied)";
   }
   error.idempotencyKey = headers.get("idempotency-key") ?? undefined;

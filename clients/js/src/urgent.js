@@ -11,8 +11,13 @@ export const ACCEPT_INCOMPLETE = Symbol.for("dayfly.acceptIncomplete");
 /** The key of an internal option, with which `db.read` also returns `deadlines` and `isFresh`. */
 export const WITH_DEADLINES = Symbol.for("dayfly.withDeadlines");
 
+/** The key of an internal option, with which a write waits for a broker that works. */
+export const OUTAGE = Symbol.for("dayfly.outage");
+
 /** The default deadline of an urgent call, which leaves time to respond within two seconds. */
 export const URGENT_DEADLINE_MS = 1800;
+/** How much longer such a call may wait at a responsive replica for a slow broker. */
+export const SLOW_BROKER_MS = 11_000;
 
 /** @returns {import("../index.js").CallOptions} */
 export function urgent(/** @type {import("../index.js").CallOptions} */ options = {}) {
@@ -24,6 +29,15 @@ export function bestEffort(/** @type {import("../index.js").ReadOptions} */ opti
   const write = { ...options };
   delete write.fresh;
   return { ...urgent(write), confirm: "best-effort" };
+}
+
+/**
+ * Returns the options of a write that succeeds only once it is confirmed, except as `outage` says.
+ * @param {"accept" | "fail"} outage
+ * @param {import("../index.js").CallOptions} options
+ */
+export function confirmed(outage, options) {
+  return Object.assign(outage === "accept" ? bestEffort(options) : urgent(options), { [OUTAGE]: outage });
 }
 
 /** Returns the options for a read that belongs to a write with these options. */

@@ -1,5 +1,6 @@
 """The guarantees that the Django and Flask sessions share."""
 
+import time
 from contextlib import closing
 
 import httpx
@@ -35,6 +36,25 @@ def test_sessions_work_in_an_outage_and_a_logout_wins_afterwards() -> None:
         wait_for(lambda: connected.load("ben") and one.lwwregister("s/anna").get() == "later")
         assert connected.load("anna") is None
         wait_for(lambda: isolated.load("anna") is None)
+
+
+def test_a_login_outlasts_the_default_deadline_at_a_replica_that_responds() -> None:
+    writes = list[httpx.Request]()
+
+    def respond(request: httpx.Request) -> httpx.Response:
+        if request.url.path == "/healthz":
+            return httpx.Response(200, text="ok")
+        writes.append(request)
+        if len(writes) == 1:
+            time.sleep(request.extensions["timeout"]["read"])
+            raise httpx.ReadTimeout("the broker is slow")
+        return httpx.Response(200, json={"applied": 2}, headers={"dayfly-replica": "a"})
+
+    db = Client("http://a.invalid", http=httpx.Client(transport=httpx.MockTransport(respond)))
+    Logins(db, "s/").create("anna", "text", 3600)
+    first, retry = (request.headers for request in writes)
+    assert first["idempotency-key"] == retry["idempotency-key"]
+    assert "outage=accept" in retry["prefer"]
 
 
 def test_the_first_session_after_a_restart_is_saved() -> None:

@@ -72,6 +72,16 @@ def test_without_keys_only_unapplied_writes_are_retried(doubt: Response) -> None
     assert script.sent("idempotency-key") == [None] * 3
 
 
+def test_retries_end_with_the_invocation_and_the_error_does_not_contradict_itself() -> None:
+    body = {"error": {"code": "no_replica", "message": "no broker; nothing was applied"}}
+    last = Response(503, json=body, headers={"retry-after": "1", "dayfly-time-left-ms": "100"})
+    script = Script(error(503, "unconfirmed"), last)
+    with pytest.raises(OutcomeUnknown, match="no broker") as raised:
+        script.counter.increment()
+    assert "nothing was applied" not in str(raised.value)
+    assert len(script.requests) == 2
+
+
 def test_a_decrement_waits_for_rights_and_not_for_stock() -> None:
     script = Script(error(503, "no_rights"), error(409, "insufficient"), ok(), idempotency=False)
     with pytest.raises(Refused, match="insufficient"):

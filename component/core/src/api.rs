@@ -191,7 +191,8 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
         CallKind::Import(_) => (None, header::claim(&request.headers)),
         _ => (None, freshness.and_then(|_| header::claim(&request.headers))),
     };
-    let broker = idempotency_key.as_ref().map(|_| header::broker_need(&request.headers)).unwrap_or_default();
+    let needs_broker = matches!(kind, CallKind::Write { .. }) || freshness.is_some();
+    let broker = if needs_broker { header::broker_need(&request.headers) } else { BrokerNeed::default() };
     Ok(ApiCall {
         after,
         after_read: after_read.flatten(),

@@ -143,6 +143,8 @@ pub enum RequestError {
     CutOff,
     /// A fresh read could not establish in time that the replica has all acknowledged writes.
     NotFresh,
+    /// The broker works, but has not returned the probe of a best-effort fresh read in time.
+    SlowBroker,
     /// Too many writes are waiting for the broker.
     Busy,
     /// The store has reached its size limit.
@@ -188,7 +190,7 @@ impl RequestError {
             Self::BadValue(_) => (422, "bad_value"),
             Self::KeyReused | Self::KeyOutdated => (422, "key_reused"),
             Self::NotYet | Self::CutOff | Self::NotFresh | Self::LeasePending(_) => (503, "not_yet"),
-            Self::Busy => (503, "busy"),
+            Self::Busy | Self::SlowBroker => (503, "busy"),
             Self::NoRights => (503, "no_rights"),
             Self::StoreFull | Self::KeysFull => (507, "store_full"),
             Self::InBatch(_, inner) | Self::InField(_, inner) => inner.status_and_code(),
@@ -297,6 +299,7 @@ impl RequestError {
             Self::NotFresh => "this replica cannot confirm that it has all acknowledged writes, because it is still \
                 starting or cannot reach the broker or the combiner; retry on any replica"
                 .into(),
+            Self::SlowBroker => "the broker or bucket is too slow to confirm that this read is fresh; retry it".into(),
             Self::CutOff => "this replica is still starting or cannot reach the broker, so it did not apply this \
                 attempt; retry on any replica, with the same idempotency-key"
                 .into(),

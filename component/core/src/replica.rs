@@ -445,6 +445,9 @@ impl Replica {
 
     /// Runs at the end of every call, and collects the effects for the host.
     fn effects(&mut self, turn: &mut Turn<'_>) -> Effects {
+        if self.unsent.is_empty() && self.claims.has_revoked_spend(&self.node, turn.now) {
+            self.discard_state(turn);
+        }
         self.corrections.plan(&mut self.node, &mut self.idempotency, turn);
         self.run_programs(turn);
         self.combiner.respond_to_probes(&mut self.node, turn);
@@ -471,6 +474,7 @@ impl Replica {
                 && self.node.broadcast.heartbeat_at.is_none()
                 && self.has_no_pending_work()
                 && !self.views.are_behind()
+                && !self.trigger_awaits_log(turn.now)
                 && !self.triggers.conditions().is_imminent(turn.now)
                 && self.node.overlay.as_ref().is_none_or(|overlay| overlay.is_idle() && overlay.agrees()),
             started_anew: self.calls.has_restarted,

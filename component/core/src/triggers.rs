@@ -105,6 +105,11 @@ impl TriggerScheduler {
         self.waiting.has_unchecked()
     }
 
+    /// Returns how many triggers may have reached their threshold without this replica noticing.
+    pub fn unchecked_count(&self, views: &ViewRegistry) -> usize {
+        self.waiting.unchecked_count(views)
+    }
+
     pub fn has_work(&self) -> bool {
         self.has_unchecked() || !self.due.is_empty()
     }

@@ -78,6 +78,10 @@ impl ViewRegistry {
         !self.behind.is_empty()
     }
 
+    pub fn is_behind(&self, name: &str) -> bool {
+        self.behind.contains(name)
+    }
+
     /// Returns whether any view has unprocessed input or [`Self::changed`] is not empty.
     pub fn has_pending_work(&self) -> bool {
         self.are_behind() || !self.changed.is_empty()

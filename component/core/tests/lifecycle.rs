@@ -37,6 +37,22 @@ impl SteppedReplica {
 }
 
 #[test]
+fn replicas_with_one_name_and_start_time_join_each_others_writes() {
+    const COUNTER: &str = "/v1/data/gcounter/n";
+    let mut twins = [1, 2].map(|seed| SteppedReplica::start("twin", 32, seed));
+    let mut frames = Vec::new();
+    for twin in &mut twins {
+        twin.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 10_000), turn));
+        frames.extend(bodies(&twin.request(1, "POST", COUNTER, r#"{"increment":1}"#).effects));
+    }
+    for twin in &mut twins {
+        twin.call(2, |replica, turn| replica.receive(&frames, turn));
+        let read: serde_json::Value = serde_json::from_slice(&twin.request(3, "GET", COUNTER, "").body).unwrap();
+        assert_eq!(read["value"], 2);
+    }
+}
+
+#[test]
 fn view_order_is_rejected_while_a_member_cannot_parse_it() {
     let (mut subject, mut earlier) = (SteppedReplica::start("it", 32, 1), SteppedReplica::start("old", 32, 2));
     let mut announcement =

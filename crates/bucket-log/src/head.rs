@@ -2,6 +2,12 @@
 
 use crate::format::{self, CORRUPT};
 
+/// The head of a small database moves its older frames to a segment at this many, because each
+/// reader downloads the whole head after each commit.
+const HEAD_FRAMES: usize = 32;
+/// The number of segments from which a snapshot is due, if it would be smaller than they are.
+const FEW_SEGMENTS: usize = 3;
+
 /// The sizes at which the log is compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogLimits {
@@ -30,8 +36,13 @@ impl LogLimits {
 
     /// Returns whether the writer that grew the head's frames like this must write a segment. If it
     /// fails, a later writer takes its turn.
-    pub(crate) fn is_segment_due(self, before: u64, after: u64) -> bool {
-        after >= self.head_bytes && before / self.kept_bytes() != after / self.kept_bytes()
+    pub(crate) fn is_segment_due(self, before: &Head, after: &Head) -> bool {
+        let (bytes, count) = (after.frame_bytes(), after.frames.len());
+        let is_large =
+            bytes >= self.head_bytes && before.frame_bytes() / self.kept_bytes() != bytes / self.kept_bytes();
+        let is_long = count >= HEAD_FRAMES && before.frames.len() / (HEAD_FRAMES / 4) != count / (HEAD_FRAMES / 4);
+        // Small segments would make a large database write snapshots too often.
+        is_large || (is_long && bytes >= after.snapshot_bytes() / self.segments as u64)
     }
 }
 
@@ -67,6 +78,11 @@ impl Snapshot {
     pub fn key(&self) -> String {
         format!("snapshot-{:016x}-{:016x}", self.generation, self.random)
     }
+
+    /// Returns the fields as they are encoded.
+    pub fn fields(self) -> [u64; 5] {
+        [self.generation, self.end, self.chain, self.random, self.bytes]
+    }
 }
 
 /// The fields of a head as they are encoded.
@@ -93,7 +109,7 @@ impl Head {
     pub fn encode(&self) -> Vec<u8> {
         let encoded: EncodedHead<_> = (
             [self.database, self.version, self.first, self.chain],
-            self.snapshot.map(|it| [it.generation, it.end, it.chain, it.random, it.bytes]),
+            self.snapshot.map(Snapshot::fields),
             self.segments.iter().map(|it| [it.first, it.end, it.random, it.bytes]).collect(),
             &self.frames,
         );
@@ -139,6 +155,10 @@ impl Head {
         self.snapshot.map_or(0, |it| it.end)
     }
 
+    fn snapshot_bytes(&self) -> u64 {
+        self.snapshot.map_or(0, |it| it.bytes)
+    }
+
     /// Returns the generation of the next snapshot.
     pub(crate) fn generation(&self) -> u64 {
         self.snapshot.map_or(0, |it| it.generation + 1)
@@ -156,14 +176,15 @@ impl Head {
     /// Returns the frames that the next segment takes.
     pub(crate) fn older_frames(&self, limits: LogLimits) -> &[Vec<u8>] {
         let kept = count_within(self.frames.iter().rev().map(|frame| frame.len() as u64), limits.kept_bytes());
-        &self.frames[..self.frames.len() - kept]
+        &self.frames[..self.frames.len() - kept.min(self.frames.len() / 4)]
     }
 
     /// Returns whether a new replica would read more from segments than from a new snapshot.
     pub(crate) fn is_snapshot_due(&self, limits: LogLimits) -> bool {
         let newer = || self.segments.iter().filter(|it| it.end > self.snapshot_end());
-        let limit = self.snapshot.map_or(0, |it| it.bytes).max(2 * limits.head_bytes);
-        newer().count() >= limits.segments || newer().map(|it| it.bytes).sum::<u64>() >= limit
+        let (count, bytes) = (newer().count(), newer().map(|it| it.bytes).sum::<u64>());
+        let is_worthwhile = count >= FEW_SEGMENTS || bytes >= 2 * limits.head_bytes;
+        count >= limits.segments || (is_worthwhile && bytes >= self.snapshot_bytes())
     }
 
     pub(crate) fn adopt_segment(&mut self, segment: Segment) {
@@ -176,7 +197,7 @@ impl Head {
     pub(crate) fn adopt_snapshot(&mut self, snapshot: Snapshot, replaces_all: bool, limits: LogLimits) {
         self.snapshot = Some(snapshot);
         let covered = self.segments.partition_point(|it| it.end <= snapshot.end);
-        let kept_bytes = if replaces_all { 0 } else { 4 * limits.head_bytes };
+        let kept_bytes = if replaces_all { 0 } else { snapshot.bytes.min(4 * limits.head_bytes) };
         let kept = count_within(self.segments[..covered].iter().rev().map(|it| it.bytes), kept_bytes);
         self.segments.drain(..covered - kept);
         if replaces_all && self.segments.is_empty() {

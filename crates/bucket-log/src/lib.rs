@@ -4,20 +4,21 @@
 //! place of a broker, and [`S3Location`] converts its requests to HTTP. A host only performs the
 //! [`LinkTask`]s.
 
+mod attempts;
 mod conditions;
 mod contention;
 mod format;
 mod head;
+mod inspection;
 mod link;
 mod log;
 mod object;
 mod opening;
 mod s3;
 
-pub use conditions::ConditionCheck;
 pub use head::{Head, LogLimits};
+pub use inspection::{check_commits, check_conditions, inspect};
 pub use link::{BucketLink, LinkTask};
 pub use log::{BucketLog, LogBatch, LogEnd, LogEvent, LogFailure, LogIdentity};
 pub use object::{Condition, HEAD_KEY, ObjectOutcome, ObjectReply, ObjectRequest};
-pub use opening::inspect;
 pub use s3::{S3Location, S3Request, S3Response};

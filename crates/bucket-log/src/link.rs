@@ -21,6 +21,8 @@ pub enum LinkTask {
     Merge(LogBatch),
     /// See [`LogEvent::Snapshot`].
     Snapshot,
+    /// See [`LogEvent::Discard`].
+    Discard,
     /// Call `Driver::linked`.
     Linked,
     /// Call `Driver::unlinked`, or stop the replica if the failure is fatal.
@@ -87,11 +89,13 @@ impl BucketLink {
                     continue;
                 }
                 Some(LogEvent::Snapshot) => LinkTask::Snapshot,
+                Some(LogEvent::Discard) => LinkTask::Discard,
                 Some(LogEvent::Warning(text)) => LinkTask::Warning(text),
                 Some(LogEvent::Failed(failure)) => {
                     self.disconnect();
                     self.synced_at = None;
                     driver.describe_log(self.log.is_compacting(), None, Duration::ZERO);
+                    driver.describe_store(self.log.condition());
                     LinkTask::Failed(failure)
                 }
                 Some(LogEvent::Synced(began)) => {
@@ -112,6 +116,7 @@ impl BucketLink {
             return Some(task);
         }
         driver.describe_log(self.log.is_compacting(), self.blocked(), self.log.contended_until());
+        driver.describe_store(self.log.condition());
         (self.synced_at.is_some() && std::mem::take(&mut self.is_connecting)).then_some(LinkTask::Linked)
     }
 
@@ -123,6 +128,9 @@ impl BucketLink {
         let for_connecting = (self.is_connecting && self.synced_at.is_none()).then_some(Duration::ZERO);
         if let Some(since) = driver.take_wanted_poll().max(for_watches).max(for_connecting) {
             self.log.read(since);
+        }
+        if driver.take_wanted_check() {
+            self.log.check_writes();
         }
     }
 

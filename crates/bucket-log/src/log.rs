@@ -1,29 +1,25 @@
 //! One replica's access to the log. It has at most one request for the head in flight.
 
+mod access;
 mod catching_up;
 mod compaction;
+mod replies;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use dayfly_amqp::{BrokerOutcome, Route};
 use dayfly_common::Rng;
-use dayfly_driver::{FrameId, Now};
+use dayfly_driver::{FrameId, Now, StoreCondition};
 
+use self::access::WriteAccess;
 use self::catching_up::CatchUp;
 use self::compaction::Compaction;
-use crate::conditions::ConditionCheck;
+use crate::conditions::EtagForm;
 use crate::contention::Contention;
 use crate::head::{Head, LogLimits, count_within};
-use crate::object::{Condition, HEAD_KEY, ObjectOutcome, ObjectReply, ObjectRequest};
-use crate::opening::{HEAD_MISSING, Opening};
-
-/// How often a request is tried before the bucket counts as unreachable.
-const ATTEMPTS_MAX: u32 = 4;
-/// The delay before the second attempt, which doubles for each further one.
-const RETRY_DELAY: Duration = Duration::from_millis(25);
-/// The same after a rate limit, which can be one write a second.
-const BUSY_DELAY: Duration = Duration::from_millis(300);
+use crate::object::{HEAD_KEY, ObjectRequest};
+use crate::opening::Opening;
 
 /// The arguments of `bucket.merge`.
 #[derive(Debug, Default)]
@@ -71,6 +67,8 @@ pub enum LogEvent {
     Returned(Vec<u8>),
     /// Call `bucket.snapshot`, publish its frames, and pass its parts to [`BucketLog::snapshot`].
     Snapshot,
+    /// Call `bucket.discard`.
+    Discard,
     /// The unsettled frames have been dropped, and may or may not be in the log.
     Failed(LogFailure),
     /// Log this warning.
@@ -104,12 +102,14 @@ enum Purpose {
     Write(Exchange, Box<Head>, usize),
     Fetch(String),
     Compact,
+    /// The record of a snapshot's upload, whose outcome does not matter.
+    Record,
 }
 
 impl Purpose {
     /// Returns whether no request for the head may run beside this one.
     fn is_exclusive(&self) -> bool {
-        !matches!(self, Self::Fetch(_) | Self::Compact)
+        !matches!(self, Self::Fetch(_) | Self::Compact | Self::Record)
     }
 }
 
@@ -128,7 +128,9 @@ pub struct BucketLog {
     rng: Rng,
     opening: Opening,
     identity: Option<LogIdentity>,
-    check: ConditionCheck,
+    access: WriteAccess,
+    /// Whether the replica has published a write since it loaded its state.
+    has_published_writes: bool,
     /// The head whose frames the replica has, and its ETag.
     head: Option<(Head, String)>,
     /// When that head was last found to be current. `None` if it is probably not.
@@ -149,6 +151,10 @@ pub struct BucketLog {
     pending: BTreeMap<u64, Purpose>,
     last_id: u64,
     failures: u32,
+    /// How many reads in a row have shown damage, which a stale response may only feign.
+    suspect_reads: u32,
+    /// Since when the requests for the head have been without a response.
+    silent_since: Option<Duration>,
     retry_at: Duration,
     has_stopped: bool,
     events: VecDeque<LogEvent>,
@@ -162,7 +168,8 @@ impl BucketLog {
             rng: Rng::new(seed),
             opening: Opening::default(),
             identity,
-            check: ConditionCheck::of_replacement(),
+            access: WriteAccess::new(EtagForm::default()),
+            has_published_writes: false,
             head: None,
             synced_at: None,
             is_replaced: false,
@@ -177,6 +184,8 @@ impl BucketLog {
             pending: BTreeMap::new(),
             last_id: 0,
             failures: 0,
+            suspect_reads: 0,
+            silent_since: None,
             retry_at: Duration::ZERO,
             has_stopped: false,
             events: VecDeque::new(),
@@ -204,6 +213,16 @@ impl BucketLog {
         self.contention.delays_until
     }
 
+    /// Returns how the store has responded lately.
+    pub fn condition(&self) -> StoreCondition {
+        StoreCondition {
+            silent_since: self.silent_since,
+            throttling: self.contention.throttling.clone(),
+            write_rejection: self.access.rejection.as_ref().map(|(reason, _)| reason.clone()),
+            check_after: self.access.check_after(),
+        }
+    }
+
     /// Asks for a read that begins at or after `since`, on the monotonic clock.
     pub fn read(&mut self, since: Duration) {
         self.wanted = self.wanted.max(Some(since).filter(|since| self.synced_at < Some(*since)));
@@ -211,10 +230,13 @@ impl BucketLog {
 
     /// Takes a frame of the replica. `wit/bucket.wit` defines the routes.
     pub fn publish<N>(&mut self, id: FrameId, route: &Route<N>, body: Vec<u8>) {
+        self.has_published_writes |= matches!(route, Route::Everyone);
         match route {
+            Route::One(_) => self.probes.push((id, body)),
+            // A read-only replica keeps its corrections to itself, and fires no trigger.
+            _ if self.access.rejection.is_some() => self.settled.push((id, BrokerOutcome::Confirmed)),
             Route::Everyone => self.queue.push_back(QueuedFrame { id, body, is_logged: true }),
             Route::Anyone | Route::Combiner => self.queue.push_back(QueuedFrame { id, body, is_logged: false }),
-            Route::One(_) => self.probes.push((id, body)),
             Route::Log => self.compaction.requested.push(id),
         }
     }
@@ -231,18 +253,22 @@ impl BucketLog {
         self.settled.clear();
         self.contention.give_up();
         (self.wanted, self.in_doubt, self.catch_up.target, self.failures) = (None, None, None, 0);
+        (self.silent_since, self.access.is_check_wanted) = (None, false);
     }
 
     /// Begins again at the snapshot, because the replica has discarded its state.
     pub fn reset(&mut self) {
         let fresh = Self::new(self.limits, self.identity, self.rng.next_u64());
-        *self = Self { last_id: self.last_id, has_stopped: self.has_stopped, ..fresh };
+        let Self { last_id, has_stopped, access, .. } = std::mem::replace(self, fresh);
+        (self.last_id, self.has_stopped, self.access) = (last_id, has_stopped, access);
     }
 
     /// Returns the next event, or `None` until a reply arrives or [`Self::due`].
     pub fn next(&mut self, now: Now) -> Option<LogEvent> {
         if self.events.is_empty() && !self.has_stopped {
-            self.settle_queued(0);
+            if self.returns_frame() {
+                self.settle_queued(0);
+            }
             self.advance_compaction();
             if !self.settled.is_empty() && self.compaction.holds_until().is_none_or(|at| at <= now.steady) {
                 self.events.push_back(LogEvent::Settled(std::mem::take(&mut self.settled)));
@@ -256,10 +282,19 @@ impl BucketLog {
 
     /// Returns when to call [`Self::next`] again, on the monotonic clock.
     pub fn due(&self) -> Option<Duration> {
-        let returns_frame = self.queue.front().is_some_and(|it| !it.is_logged);
         let settles = (!self.settled.is_empty()).then(|| self.compaction.holds_until().unwrap_or_default());
-        let at_once = (returns_frame || !self.events.is_empty()).then_some(Duration::ZERO);
+        let at_once = (self.returns_frame() || !self.events.is_empty()).then_some(Duration::ZERO);
         [at_once, settles, self.request_due()].into_iter().flatten().min().filter(|_| !self.has_stopped)
+    }
+
+    /// Returns whether the next queued frame goes back to the replica. It asks to fire a trigger,
+    /// so the replica must be able to record that.
+    fn returns_frame(&self) -> bool {
+        self.queue.front().is_some_and(|it| !it.is_logged) && self.access.check.has_passed()
+    }
+
+    fn must_read(&self) -> bool {
+        self.wanted.is_some() || !self.probes.is_empty()
     }
 
     fn has_writes(&self) -> bool {
@@ -279,12 +314,13 @@ impl BucketLog {
         if self.pending.values().any(Purpose::is_exclusive) || self.catch_up.target.is_some() {
             return None;
         }
-        let must_read = self.wanted.is_some() || !self.probes.is_empty();
-        let at = if must_read { Some(Duration::ZERO) } else { self.can_write().then_some(self.contention.write_at) };
+        let must_write = self.can_write() || self.access.is_check_wanted;
+        let at = if self.must_read() { Some(Duration::ZERO) } else { must_write.then_some(self.contention.write_at) };
         Some(at?.max(self.retry_at))
     }
 
     fn send_next(&mut self, now: Now) {
+        self.silent_since.get_or_insert(now.steady);
         if self.identity.is_none() {
             let request = self.opening.request(self.rng.next_u64());
             return self.send(Purpose::Open, request);
@@ -292,23 +328,24 @@ impl BucketLog {
         let exchange = Exchange { id: self.last_id + 1, began: now, probes: self.probes.len(), date_ms: None };
         let is_current = self.synced_at.is_some_and(|at| at >= self.contention.read_at);
         let writes = self.can_write() && self.contention.write_at <= now.steady && is_current;
-        match (self.head.as_ref().filter(|_| writes).cloned(), self.check.request()) {
-            (Some(_), Some(request)) => self.send(Purpose::Check, request),
-            (Some((head, etag)), None) => self.write_head(exchange, head, etag),
-            (None, _) => {
+        let checks = writes || (self.access.is_check_wanted && !self.must_read());
+        match (self.access.check.request().filter(|_| checks), self.head.as_ref().filter(|_| writes).cloned()) {
+            (Some(request), _) => self.send(Purpose::Check, request),
+            (None, Some((head, etag))) => self.write_head(exchange, head, &etag),
+            (None, None) => {
                 let known = self.head.as_ref().map(|(_, etag)| etag.clone());
                 self.send(Purpose::Read(exchange), ObjectRequest::Get { key: HEAD_KEY.to_owned(), known, bytes: 0 });
             }
         }
     }
 
-    fn write_head(&mut self, exchange: Exchange, mut head: Head, etag: String) {
+    fn write_head(&mut self, exchange: Exchange, mut head: Head, etag: &str) {
         let sizes = self.queue.iter().map(|it| it.body.len() as u64);
         let count = count_within(sizes, self.limits.full_bytes()).max(1).min(self.queue.len());
         self.compaction.adopt(&mut head, count, self.limits);
         self.queue.iter().take(count).filter(|it| it.is_logged).for_each(|it| head.append(&it.body));
         head.version += 1;
-        let request = ObjectRequest::Put(HEAD_KEY.to_owned(), head.encode(), Condition::Matches(etag));
+        let request = ObjectRequest::Put(HEAD_KEY.to_owned(), head.encode(), self.access.form.condition(etag));
         self.send(Purpose::Write(exchange, Box::new(head), count), request);
     }
 
@@ -316,86 +353,6 @@ impl BucketLog {
         self.last_id += 1;
         self.pending.insert(self.last_id, purpose);
         self.events.push_back(LogEvent::Request(self.last_id, request));
-    }
-
-    /// Handles the reply to a request. Unknown ids are ignored.
-    pub fn complete(&mut self, id: u64, reply: ObjectReply, now: Now) {
-        let Some(purpose) = self.pending.remove(&id) else { return };
-        if let Err(reason) = self.handle_reply(purpose, reply, now.steady) {
-            self.reset();
-            self.has_stopped = true;
-            self.events.push_back(LogEvent::Failed(LogFailure::Fatal(reason)));
-        }
-    }
-
-    fn handle_reply(&mut self, purpose: Purpose, reply: ObjectReply, now: Duration) -> Result<(), String> {
-        let ObjectReply { outcome, date_ms } = reply;
-        if let Purpose::Write(exchange, ..) = &purpose {
-            self.contention.note_round_trip(now - exchange.began.steady);
-            self.synced_at = None;
-        }
-        match (purpose, outcome) {
-            (Purpose::Compact, outcome) => self.continue_compaction(outcome, now),
-            (
-                Purpose::Write(..),
-                outcome @ (ObjectOutcome::Mismatch | ObjectOutcome::Missing | ObjectOutcome::Busy),
-            ) => {
-                self.is_replaced = outcome == ObjectOutcome::Mismatch;
-                self.contention.note_conflict(now, &mut self.rng);
-            }
-            (Purpose::Write(_, head, _), outcome @ ObjectOutcome::Failed(_)) => {
-                self.in_doubt = Some(head);
-                self.retry(outcome, now);
-            }
-            // Concurrent fetches are one attempt, which ends at their first failure.
-            (Purpose::Fetch(_), ObjectOutcome::Failed(_) | ObjectOutcome::Rejected(_) | ObjectOutcome::Busy)
-                if self.catch_up.target.is_none() => {}
-            (_, outcome @ (ObjectOutcome::Failed(_) | ObjectOutcome::Rejected(_) | ObjectOutcome::Busy)) => {
-                self.retry(outcome, now);
-            }
-            (Purpose::Open, outcome) => {
-                self.failures = 0;
-                self.identity = self.opening.advance(outcome)?.map(|database| LogIdentity { database, version: 0 });
-            }
-            (Purpose::Check, outcome) => self.check.advance(&outcome)?,
-            (Purpose::Read(_) | Purpose::Write(..), ObjectOutcome::Done(etag, _)) if etag.is_empty() => {
-                return Err("a response of the store has no ETag".to_owned());
-            }
-            (Purpose::Read(exchange), ObjectOutcome::Done(etag, body)) => {
-                // A store may reset the connection of a PUT whose condition fails.
-                let has_lost = self.in_doubt.take().is_some_and(|head| head.encode() != body);
-                if has_lost {
-                    self.contention.note_conflict(now, &mut self.rng);
-                }
-                if std::mem::take(&mut self.is_replaced) || has_lost {
-                    self.failures = 0;
-                }
-                self.catch_up_to(&body, etag, Exchange { date_ms, ..exchange })?;
-            }
-            (Purpose::Read(_), ObjectOutcome::Unchanged) if self.is_replaced => {
-                self.is_replaced = false;
-                self.retry(ObjectOutcome::Rejected("the store rejects If-Match with its own ETag".to_owned()), now);
-            }
-            (Purpose::Read(exchange), ObjectOutcome::Unchanged) if self.head.is_some() => {
-                self.in_doubt = None;
-                self.finish_exchange(Exchange { date_ms, ..exchange }, LogBatch::default());
-            }
-            (Purpose::Read(_), ObjectOutcome::Missing) => return Err(HEAD_MISSING.to_owned()),
-            (Purpose::Write(exchange, head, count), ObjectOutcome::Done(etag, _)) => {
-                let before = self.head.as_ref().map_or(0, |(head, _)| head.frame_bytes());
-                if self.limits.is_segment_due(before, head.frame_bytes()) {
-                    self.compaction.ask_for_segment(now);
-                }
-                self.set_head(*head, etag);
-                self.failures = 0;
-                self.contention.note_commit(now, &mut self.rng);
-                self.finish_exchange(Exchange { date_ms, ..exchange }, LogBatch::default());
-                self.settle_queued(count);
-            }
-            (Purpose::Fetch(key), outcome) => self.take_object(key, outcome)?,
-            (Purpose::Read(_) | Purpose::Write(..), outcome) => self.retry(outcome, now),
-        }
-        Ok(())
     }
 
     fn set_head(&mut self, head: Head, etag: String) {
@@ -407,7 +364,7 @@ impl BucketLog {
     fn finish_exchange(&mut self, Exchange { began, probes, date_ms, .. }: Exchange, last: LogBatch) {
         let end = LogEnd { read_at: began.wall.as_millis() as u64, bucket_time: date_ms };
         self.events.extend([LogEvent::Merge(LogBatch { end: Some(end), ..last }), LogEvent::Synced(began)]);
-        self.synced_at = Some(began.steady);
+        (self.synced_at, self.suspect_reads) = (Some(began.steady), 0);
         self.wanted.take_if(|since| *since <= began.steady);
         if !self.has_writes() {
             self.failures = 0;
@@ -426,26 +383,5 @@ impl BucketLog {
             self.settled.push((id, BrokerOutcome::Confirmed));
             self.events.extend((!is_logged).then_some(LogEvent::Returned(body)));
         }
-    }
-
-    /// Schedules another attempt after a failed request, or reports the failure.
-    fn retry(&mut self, outcome: ObjectOutcome, now: Duration) {
-        let delay = if outcome == ObjectOutcome::Busy { BUSY_DELAY } else { RETRY_DELAY };
-        self.retry_at = now + (delay * (1 << self.failures)).mul_f64(0.5 + self.rng.next_f64());
-        self.failures += 1;
-        self.catch_up.target = None;
-        if self.failures < ATTEMPTS_MAX {
-            return;
-        }
-        let failure = match outcome {
-            ObjectOutcome::Rejected(reason) => LogFailure::Rejected(reason),
-            ObjectOutcome::Failed(reason) => LogFailure::Unreachable(reason),
-            ObjectOutcome::Busy => LogFailure::Unreachable("the store is limiting the rate of requests".to_owned()),
-            _ => LogFailure::Unreachable("the store sent an unexpected response".to_owned()),
-        };
-        let settled = Some(std::mem::take(&mut self.settled)).filter(|it| !it.is_empty());
-        self.events.extend(settled.map(LogEvent::Settled).into_iter().chain([LogEvent::Failed(failure)]));
-        self.synced_at = None;
-        self.pause();
     }
 }

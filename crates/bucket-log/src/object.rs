@@ -1,11 +1,16 @@
 //! The requests that the protocol makes to an object store, and their outcomes.
 
+use std::time::Duration;
+
 /// The key of the only object that changes.
 pub const HEAD_KEY: &str = "head";
 /// The object that holds the database's id, so that the loss of the head is noticed.
 pub(crate) const DATABASE_KEY: &str = "database";
 /// The object on which conditional writes are tested.
 pub(crate) const CHECK_KEY: &str = "check";
+
+/// The object that lists the uploads of the next snapshot.
+pub(crate) const ATTEMPTS_KEY: &str = "attempts";
 
 /// The precondition of a PUT.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,12 +62,26 @@ pub enum ObjectOutcome {
     Missing,
     /// The precondition does not hold.
     Mismatch,
-    /// The store did nothing, because of a concurrent request or a rate limit.
+    /// The store did nothing, because of a concurrent request.
     Busy,
+    /// The store did nothing, because of a rate limit.
+    Throttled(String),
     /// The request failed for a reason that may pass. A PUT may yet take effect.
     Failed(String),
     /// The store rejects the request until the configuration is changed.
     Rejected(String),
+}
+
+impl ObjectOutcome {
+    /// Describes an outcome that its request did not expect.
+    pub(crate) fn into_error(self) -> String {
+        match self {
+            Self::Failed(reason) | Self::Rejected(reason) => reason,
+            Self::Throttled(reason) => format!("the store is limiting the rate of requests ({reason})"),
+            Self::Busy => "the store keeps reporting a concurrent request".to_owned(),
+            _ => "the store sent an unexpected response".to_owned(),
+        }
+    }
 }
 
 /// The outcome of a request, and the store's time.
@@ -72,10 +91,12 @@ pub struct ObjectReply {
     pub outcome: ObjectOutcome,
     /// The time of the response on the store's clock, in Unix milliseconds.
     pub date_ms: Option<u64>,
+    /// How long the store wants the next attempt to wait.
+    pub retry_after: Duration,
 }
 
 impl From<ObjectOutcome> for ObjectReply {
     fn from(outcome: ObjectOutcome) -> Self {
-        Self { outcome, date_ms: None }
+        Self { outcome, date_ms: None, retry_after: Duration::ZERO }
     }
 }

@@ -14,7 +14,7 @@ const ROUNDS_MAX: u32 = 6;
 pub(crate) const HEAD_MISSING: &str = "the object `head` has been deleted: restore it, or use an empty prefix and \
     import a backup";
 pub(crate) const HEAD_FOREIGN: &str = "the object `head` has been replaced by that of another database: restore it";
-const UNLISTED: &str = "the bucket cannot be listed";
+pub(crate) const UNLISTED: &str = "the bucket cannot be listed";
 
 #[derive(Debug, Default)]
 enum OpeningStep {
@@ -67,8 +67,8 @@ impl Opening {
             (OpeningStep::List, ObjectOutcome::Listed(keys)) => after_listing(&keys)?,
             (OpeningStep::List, _) => return Err(UNLISTED.to_owned()),
             (OpeningStep::Check(mut check), outcome) => {
-                check.advance(&outcome)?;
-                if check.request().is_some() { OpeningStep::Check(check) } else { OpeningStep::CreateHead }
+                check.advance(outcome)?;
+                if check.has_passed() { OpeningStep::CreateHead } else { OpeningStep::Check(check) }
             }
             (OpeningStep::WriteId(id), ObjectOutcome::Done(..)) => return Ok(Some(id)),
             (OpeningStep::WriteId(_), _) => OpeningStep::ReadId,
@@ -77,23 +77,9 @@ impl Opening {
     }
 }
 
-/// Returns whether there is a database, or why a replica could not open it. `send` runs a request,
-/// none of which changes anything.
-pub fn inspect(send: impl Fn(ObjectRequest) -> ObjectOutcome) -> Result<bool, String> {
-    let run = |request| match send(request) {
-        ObjectOutcome::Failed(reason) | ObjectOutcome::Rejected(reason) => Err(reason),
-        outcome => Ok(outcome),
-    };
-    let ObjectOutcome::Listed(keys) = run(ObjectRequest::List)? else { return Err(UNLISTED.to_owned()) };
-    if matches!(after_listing(&keys)?, OpeningStep::Check(_)) {
-        return Ok(false);
-    }
-    let ObjectOutcome::Done(_, head) = run(ObjectRequest::get(HEAD_KEY))? else { return Err(HEAD_MISSING.to_owned()) };
-    let head = Head::decode(&head).map_err(|reason| unreadable(HEAD_KEY, reason))?;
-    match run(ObjectRequest::get(DATABASE_KEY))? {
-        ObjectOutcome::Done(_, id) if format::decode(&id) != Ok(head.database) => Err(HEAD_FOREIGN.to_owned()),
-        _ => Ok(true),
-    }
+/// Returns whether a prefix with these keys has a database, or why none can be created there.
+pub(crate) fn has_database(keys: &[String]) -> Result<bool, String> {
+    Ok(!matches!(after_listing(keys)?, OpeningStep::Check(_)))
 }
 
 fn after_listing(keys: &[String]) -> Result<OpeningStep, String> {

@@ -1,9 +1,10 @@
 //! Converts requests for objects to signed S3 requests, and their responses to outcomes.
 
-use dayfly_common::aws::sigv4::{KeyPair, SignableRequest, sign};
-use dayfly_common::aws::{Credentials, xml_texts};
-use dayfly_common::settings::split_bucket_url;
-use http::Uri;
+use std::time::Duration;
+
+use dayfly_common::aws::sigv4::{SignableRequest, sign};
+use dayfly_common::aws::{Credentials, describe_store_error, xml_texts};
+use dayfly_common::settings::{BucketAddress, BucketOnlySettings, split_bucket_url};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc2822;
@@ -17,19 +18,17 @@ const REQUEST_MS: u64 = 4_000;
 const BYTES_PER_MS_MIN: u64 = 256;
 /// The size limit of a head or a listing.
 const UNKNOWN_BYTES_MAX: u64 = 16 << 20;
+/// The longest `retry-after` that is honoured.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// The place of a cluster's objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct S3Location {
     /// `s3://BUCKET/PREFIX/CLUSTER`, for messages.
     pub name: String,
-    scheme: String,
-    host: String,
-    /// The path of the bucket, which is empty if the host names it.
-    root: String,
+    address: BucketAddress,
     /// The start of every key, up to and including the last slash.
     prefix: String,
-    region: String,
 }
 
 /// An HTTP request. The client adds `host` and `content-length`, and must not follow redirects.
@@ -56,31 +55,23 @@ pub struct S3Response<'r> {
     pub etag: Option<&'r str>,
     /// The header `date`.
     pub date: Option<&'r str>,
+    /// The header `retry-after`.
+    pub retry_after: Option<&'r str>,
     /// The body.
     pub body: Vec<u8>,
 }
 
 impl S3Location {
-    /// Locates a cluster in the bucket `url`. `variable` looks up the AWS environment variables for
-    /// the region and the endpoint.
-    pub fn new(url: &str, cluster: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
-        let (bucket, prefix) = split_bucket_url(url).ok_or("a bucket must be named as s3://BUCKET/PREFIX")?;
-        let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
-        let region = region.unwrap_or_else(|| "us-east-1".to_owned());
-        if !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)) {
-            return Err(format!("the bucket's region must be a name such as eu-west-1, not {region:?}"));
-        }
-        let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
-        let base = match variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL")) {
-            Some(endpoint) => format!("{}/{bucket}", endpoint.trim_end_matches('/')),
-            // AWS's wildcard certificate does not cover bucket names with dots.
-            None if bucket.contains('.') => format!("https://s3.{region}.{domain}/{bucket}"),
-            None => format!("https://{bucket}.s3.{region}.{domain}"),
-        };
-        let (scheme, host, root) =
-            split_endpoint(&base).ok_or("the bucket's endpoint must be http://HOST:PORT or https://HOST")?;
+    /// Locates a cluster in its bucket. `variable` looks up an AWS environment variable.
+    pub fn new(
+        settings: &BucketOnlySettings,
+        cluster: &str,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, String> {
+        let (bucket, prefix) = split_bucket_url(&settings.url).ok_or("a bucket must be named as s3://BUCKET/PREFIX")?;
+        let address = settings.store.address(bucket, variable)?;
         let directory = if prefix.is_empty() { cluster.to_owned() } else { format!("{prefix}/{cluster}") };
-        Ok(Self { name: format!("s3://{bucket}/{directory}"), scheme, host, root, prefix: directory + "/", region })
+        Ok(Self { name: format!("s3://{bucket}/{directory}"), address, prefix: directory + "/" })
     }
 
     /// Builds and signs the HTTP request.
@@ -100,7 +91,7 @@ impl S3Location {
             ObjectRequest::Delete(key) => ("DELETE", Some(key), Vec::new(), None, 0),
             ObjectRequest::List => ("GET", None, Vec::new(), None, 0),
         };
-        let Self { scheme, host, root, prefix, region, .. } = self;
+        let Self { address: BucketAddress { scheme, host, root, region }, prefix, .. } = self;
         let (path, query) = match key {
             Some(key) => {
                 (format!("{root}/{}", utf8_percent_encode(&format!("{prefix}{key}"), IN_PATHS)), String::new())
@@ -111,8 +102,7 @@ impl S3Location {
             }
         };
         let url = format!("{scheme}://{host}{path}{query}");
-        let Credentials { access_key_id, secret_access_key, session_token } = credentials;
-        let keys = KeyPair { access_key_id, secret_access_key, session_token: session_token.as_deref() };
+        let keys = credentials.key_pair();
         let (path, query, now_s) = (&*path, query.trim_start_matches('?'), now_ms / 1_000);
         let signed =
             sign(SignableRequest { method, host, path, query, body: &body, region, service: "s3", now_s }, keys);
@@ -128,19 +118,11 @@ impl S3Location {
     }
 }
 
-/// Returns the scheme, the `host` header and the path of a URL.
-fn split_endpoint(url: &str) -> Option<(String, String, String)> {
-    let uri: Uri = url.parse().ok().filter(|_| !url.contains(['?', '#', '@']))?;
-    let (scheme, authority) = (uri.scheme_str()?, uri.authority()?.as_str().to_ascii_lowercase());
-    let (_, default_port) = [("http", ":80"), ("https", ":443")].into_iter().find(|(it, _)| *it == scheme)?;
-    let host = authority.strip_suffix(default_port).unwrap_or(&authority);
-    Some((scheme.to_owned(), host.to_owned(), uri.path().trim_end_matches('/').to_owned()))
-}
-
 impl From<S3Response<'_>> for ObjectReply {
-    fn from(S3Response { status, etag, date, body }: S3Response<'_>) -> Self {
-        let date = date.and_then(|text| OffsetDateTime::parse(text, &Rfc2822).ok());
-        let date_ms = date.and_then(|it| u64::try_from(it.unix_timestamp()).ok()).map(|seconds| 1_000 * seconds);
+    fn from(S3Response { status, etag, date, retry_after, body }: S3Response<'_>) -> Self {
+        let date = date.and_then(unix_seconds);
+        let delay = |text: &str| text.trim().parse().ok().or_else(|| unix_seconds(text)?.checked_sub(date?));
+        let retry_after = Duration::from_secs(retry_after.and_then(delay).unwrap_or(0)).min(RETRY_AFTER_MAX);
         // No object of the log starts like this.
         let xml = body.trim_ascii_start().starts_with(b"<").then(|| str::from_utf8(&body).ok()).flatten().unwrap_or("");
         let code = xml_texts(xml, "Code").next().unwrap_or_default();
@@ -153,64 +135,70 @@ impl From<S3Response<'_>> for ObjectReply {
             (304, _) => ObjectOutcome::Unchanged,
             (404, "NoSuchKey") => ObjectOutcome::Missing,
             (412, _) => ObjectOutcome::Mismatch,
-            (409 | 429, _) | (_, "SlowDown") => ObjectOutcome::Busy,
-            (408, _) | (_, "RequestTimeout") => ObjectOutcome::Failed(describe(status, &code)),
-            (300..=499 | 501, _) => ObjectOutcome::Rejected(describe(status, &code)),
-            _ => ObjectOutcome::Failed(describe(status, &code)),
+            (409, _) => ObjectOutcome::Busy,
+            (429, _) | (_, "SlowDown") => ObjectOutcome::Throttled(describe(status, xml)),
+            (_, code) if code.contains("Throttl") => ObjectOutcome::Throttled(describe(status, xml)),
+            (408, _) | (_, "RequestTimeout") => ObjectOutcome::Failed(describe(status, xml)),
+            (300..=499 | 501, _) => ObjectOutcome::Rejected(describe(status, xml)),
+            _ => ObjectOutcome::Failed(describe(status, xml)),
         };
-        Self { outcome, date_ms }
+        Self { outcome, date_ms: date.map(|seconds| 1_000 * seconds), retry_after }
     }
 }
 
-/// Omits the rest of the response, which can echo the request's session token.
-fn describe(status: u16, code: &str) -> String {
-    let advice = match (status, code) {
-        (_, "NoSuchBucket") => "; create the bucket first",
-        (_, "AuthorizationHeaderMalformed" | "PermanentRedirect") => "; set the bucket's region",
-        (_, "RequestTimeTooSkewed") => "; correct this machine's clock",
-        (403, _) => "; check the credentials, and that they allow listing, reading, writing and deleting objects",
-        (501, _) => "; the store must support conditional writes",
-        _ => "",
-    };
-    let code: String = code.chars().filter(char::is_ascii_alphanumeric).take(64).collect();
-    format!("{}{advice}", format!("HTTP status {status} {code}").trim_end())
+fn unix_seconds(date: &str) -> Option<u64> {
+    OffsetDateTime::parse(date, &Rfc2822).ok()?.unix_timestamp().try_into().ok()
+}
+
+fn describe(status: u16, xml: &str) -> String {
+    let details = describe_store_error(xml).map(|text| format!(" {text}")).unwrap_or_default();
+    let advice = if status == 501 { "; the store must support conditional writes" } else { "" };
+    format!("HTTP status {status}{details}{advice}")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn url_of(bucket: &str, variables: &[(&str, &str)], request: ObjectRequest) -> Result<String, String> {
-        let variable = |name: &str| variables.iter().find(|it| it.0 == name).map(|it| it.1.to_owned());
-        let keys = Credentials { access_key_id: "id".into(), secret_access_key: "key".into(), session_token: None };
-        Ok(S3Location::new(bucket, "c", variable)?.request(request, &keys, 0).url)
+    fn signed(url: &str, request: ObjectRequest) -> S3Request {
+        let settings = BucketOnlySettings { url: url.to_owned(), max_staleness: None, store: Default::default() };
+        S3Location::new(&settings, "c", |_| None).unwrap().request(request, &Credentials::for_emulator(), 0)
+    }
+
+    fn reply(status: u16, code: &str, retry_after: Option<&str>) -> ObjectReply {
+        let body =
+            format!("<Error><Code>{code}</Code><Message>No.</Message><Token>secret</Token></Error>").into_bytes();
+        S3Response { status, etag: None, date: Some("Thu, 01 Jan 1970 00:00:07 GMT"), retry_after, body }.into()
     }
 
     #[test]
-    fn urls_follow_the_region_and_the_endpoint() {
-        let endpoint = |url| [("AWS_ENDPOINT_URL", url)];
-        for (bucket, variables, expected) in [
-            ("s3://b", [("AWS_REGION", "eu-west-1")], "https://b.s3.eu-west-1.amazonaws.com/c/head"),
-            ("s3://b.c/p/", [("", "")], "https://s3.us-east-1.amazonaws.com/b.c/p/c/head"),
-            ("s3://b/é +", endpoint("http://Store:80/"), "http://store/b/%C3%A9%20%2B/c/head"),
-        ] {
-            assert_eq!(url_of(bucket, &variables, ObjectRequest::get("head")).unwrap(), expected);
-        }
-        for url in ["store:9000", "ftp://store", "http://me:secret@store", "http://a b"] {
-            assert!(url_of("s3://b", &endpoint(url), ObjectRequest::List).is_err_and(|it| it.contains("endpoint")));
-        }
+    fn keys_are_encoded_and_uploads_have_a_signed_checksum() {
+        let S3Request { url, headers, .. } =
+            signed("s3://b/é +", ObjectRequest::Put("head".into(), vec![], Condition::Always));
+        assert_eq!(url, "https://b.s3.us-east-1.amazonaws.com/%C3%A9%20%2B/c/head");
+        assert!(headers.contains(&("content-md5".into(), "1B2M2Y8AsgTpgAmY7PhCfg==".into())));
+        assert!(headers.iter().any(|(_, value)| value.contains("SignedHeaders=content-md5;host;")));
     }
 
     #[test]
     fn only_a_missing_key_counts_as_missing() {
-        let reply = |status, code: &str| {
-            let body = format!("<Error><Code>{code}</Code><Token>secret</Token></Error>").into_bytes();
-            ObjectReply::from(S3Response { status, etag: None, date: Some("Thu, 01 Jan 1970 00:00:07 GMT"), body })
-        };
-        assert_eq!(reply(404, "NoSuchKey"), ObjectReply { outcome: ObjectOutcome::Missing, date_ms: Some(7_000) });
-        assert_eq!(reply(404, "").outcome, ObjectOutcome::Rejected("HTTP status 404".to_owned()));
-        assert!(matches!(reply(404, "NoSuchBucket").outcome, ObjectOutcome::Rejected(it) if it.contains("create")));
-        assert!(matches!(reply(200, "InternalError").outcome, ObjectOutcome::Failed(it) if !it.contains("secret")));
-        assert_eq!(reply(409, "ConditionalRequestConflict").outcome, ObjectOutcome::Busy);
+        let outcome = |status, code| reply(status, code, None).outcome;
+        assert_eq!((outcome(404, "NoSuchKey"), reply(404, "", None).date_ms), (ObjectOutcome::Missing, Some(7_000)));
+        assert!(matches!(outcome(404, ""), ObjectOutcome::Rejected(_)));
+        assert!(matches!(outcome(404, "NoSuchBucket"), ObjectOutcome::Rejected(it) if it.contains("create")));
+        assert_eq!(outcome(200, "InternalError"), ObjectOutcome::Failed("HTTP status 200 InternalError (No.)".into()));
+        assert_eq!(outcome(409, "ConditionalRequestConflict"), ObjectOutcome::Busy);
+    }
+
+    #[test]
+    fn rate_limits_carry_their_delay() {
+        for (header, seconds) in [("3", 3), ("Thu, 01 Jan 1970 00:00:09 GMT", 2), ("86400", 60), ("soon", 0), ("-1", 0)]
+        {
+            for (status, code) in [(503, "SlowDown"), (429, ""), (400, "KMS.ThrottlingException")] {
+                let ObjectReply { outcome, retry_after, .. } = reply(status, code, Some(header));
+                assert!(matches!(outcome, ObjectOutcome::Throttled(_)));
+                assert_eq!(retry_after.as_secs(), seconds);
+            }
+        }
     }
 }

@@ -5,12 +5,14 @@ mod blocking;
 mod credentials;
 pub mod role;
 pub mod sigv4;
+mod store_error;
 mod xml;
 
 use http::request::Builder;
 
 pub use self::credentials::Credentials;
-use self::sigv4::{KeyPair, SignableRequest, sign};
+use self::sigv4::{SignableRequest, sign};
+pub use self::store_error::describe_store_error;
 pub use self::xml::xml_texts;
 use crate::clock::system_now;
 
@@ -22,8 +24,7 @@ pub fn sign_for_lambda(request: Builder, body: &[u8], region: &str, credentials:
     let host = uri.port().map_or_else(|| name.to_owned(), |port| format!("{name}:{port}"));
     let now_s = system_now().as_secs();
     let (method, path, query) = (method.as_str(), uri.path(), uri.query().unwrap_or_default());
-    let Credentials { access_key_id, secret_access_key, session_token } = credentials;
-    let keys = KeyPair { access_key_id, secret_access_key, session_token: session_token.as_deref() };
+    let keys = credentials.key_pair();
     let headers =
         sign(SignableRequest { method, host: &host, path, query, body, region, service: "lambda", now_s }, keys);
     // Set `Host` explicitly. The HTTP client would omit a default port, and the header would no

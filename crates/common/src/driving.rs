@@ -1,12 +1,14 @@
 //! The steps between the replica's HTTP API and `dayfly-driver` that all hosts take alike.
 
-use dayfly_driver::{Driver, Host, Now, PeerStatus, Recency};
+use std::time::Duration;
+
+use dayfly_driver::{Driver, FrameId, Host, Now, PeerStatus, Recency};
 use serde_json::Value;
 
 use crate::http::HostError;
 use crate::http::confirm::{BrokerWait, ConfirmRules, Confirmation};
 use crate::http::wait::{WaitOptions, is_not_yet, is_read};
-use crate::short::{is_sharing, may_be_stale, reads_data};
+use crate::short::{has_due_triggers, is_sharing, may_be_stale, reads_data};
 
 /// Why a bucket that responds does not take a write in time.
 pub const OVERLOADED: &str = "more replicas are writing than one bucket can serve; for this rate of writes, use a \
@@ -16,13 +18,15 @@ const TOO_STALE: &str = "the replica's data may be older than max-staleness-ms a
 const TOO_MANY_WAITING: &str = "the broker is not confirming writes, and too many are waiting for it; nothing was \
     applied: try again later, or send `prefer: confirm=best-effort`";
 const UNREAD: &str = "the replica could not read its bucket in time";
+/// A store that has throttled all writes for this long gets no new ones.
+const THROTTLED_MAX: Duration = Duration::from_secs(5);
 const EXPORT_PATH: &str = "/v1/export";
 
 /// How a host passes a request to its driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Queueing {
-    /// With `Driver::ask`.
-    Write,
+    /// With `Driver::ask_write`.
+    Write(Recency),
     /// With `Driver::ask_read`, and whether the read may be stale.
     Read(bool),
     /// With `Driver::ask_with`.
@@ -34,7 +38,7 @@ impl Queueing {
     pub fn of(rules: &ConfirmRules, (method, path): (&str, &str), headers: &[(String, String)]) -> Self {
         if !is_read(method, path) {
             let waits = || rules.for_write(headers).is_ok_and(|it| it.broker == BrokerWait::Fully);
-            return if rules.is_bucket_only && !waits() { Self::Polled(Recency::Bounded) } else { Self::Write };
+            return Self::Write(if rules.is_bucket_only && !waits() { Recency::Bounded } else { Recency::Latest });
         }
         if rules.is_bucket_only && path == EXPORT_PATH {
             return Self::Polled(Recency::Latest);
@@ -56,7 +60,7 @@ impl Queueing {
     /// Queues the request.
     pub fn ask<H: Host>(self, driver: &mut Driver<H>, request: H::Request, now: impl FnOnce() -> Now) {
         match self {
-            Self::Write => driver.ask(request),
+            Self::Write(recency) => driver.ask_write(request, recency),
             Self::Read(may_be_stale) => driver.ask_read(request, may_be_stale, now()),
             Self::Polled(recency) => driver.ask_with(request, recency),
         }
@@ -74,7 +78,7 @@ pub fn catching_up<H: Host>(driver: &Driver<H>, status: u16, body: &[u8]) -> Opt
 }
 
 /// Returns what the response to a request waits for. Call this right before the replica gets the
-/// request. It adds the state of the broker to the `headers` of a write.
+/// request. It adds the state of the broker to the `headers` of a write or a fresh read.
 ///
 /// # Errors
 /// Fails if a read would be too stale, if the host does not offer a write's confirmation, or if
@@ -84,28 +88,61 @@ pub fn admit<H: Host>(
     rules: &ConfirmRules,
     (method, path): (&str, &str),
     headers: &mut Vec<(String, String)>,
-    now: impl FnOnce() -> Now,
+    now: impl Fn() -> Now,
 ) -> Result<Confirmation, HostError> {
     // An idle replica's copy can be of any age, so a backup must not fall back to it.
     if (driver.is_unloaded() && path != "/v1/status") || (path == EXPORT_PATH && driver.has_missed_poll()) {
         return Err(HostError::no_replica(UNREAD));
     }
     if is_read(method, path) {
+        if headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("dayfly-fresh")) {
+            driver.describe_outage(headers, now());
+        }
         let is_bounded = driver.is_short() || driver.is_polling();
         let is_too_stale = is_bounded && reads_data(method, path) && driver.is_too_stale(now());
         return if is_too_stale { Err(HostError::retryable("no_replica", TOO_STALE)) } else { Ok(rules.default) };
     }
     let confirmation = rules.for_write(headers)?;
-    let needs_broker = confirmation.broker == BrokerWait::Fully;
-    if needs_broker && let Some(error) = rejection(driver, now()) {
+    if let Some(error) = rejection(driver, confirmation.broker, now) {
         return Err(error);
     }
-    driver.describe_broker(headers, needs_broker);
+    driver.describe_broker(headers, confirmation.broker >= BrokerWait::Fully);
     Ok(confirmation)
 }
 
-/// Returns why a write that needs the broker's confirm cannot be accepted.
-fn rejection<H: Host>(driver: &Driver<H>, now: Now) -> Option<HostError> {
+/// Holds a response until the broker has confirmed `frame`, or `wait` is over.
+pub fn hold<H: Host>(driver: &mut Driver<H>, wait: BrokerWait, frame: FrameId, response: H::Answer, now: Now) {
+    match wait {
+        BrokerWait::Never | BrokerWait::Briefly => driver.respond_soon(frame, response, now),
+        BrokerWait::AcceptingOutage | BrokerWait::FailingInOutage => driver.respond_unless_outage(frame, response, now),
+        BrokerWait::Fully => driver.respond_after(frame, response, now),
+    }
+}
+
+/// Returns why a write cannot be accepted.
+fn rejection<H: Host>(driver: &Driver<H>, wait: BrokerWait, now: impl Fn() -> Now) -> Option<HostError> {
+    if let Some(reason) = driver.store().and_then(|store| store.write_rejection.as_ref()) {
+        let message = format!("the bucket rejects this replica's writes, so nothing was applied: {reason}");
+        return Some(HostError::new(403, "forbidden", message));
+    }
+    let throttling = driver.store().and_then(|store| store.throttling.as_ref());
+    match (wait, throttling.filter(|it| now().steady >= it.since + THROTTLED_MAX)) {
+        (BrokerWait::Never | BrokerWait::Briefly, _) => None,
+        (_, Some(it)) => Some(HostError::retryable("busy", format!("{}; nothing was applied", throttled(&it.reason)))),
+        (BrokerWait::AcceptingOutage, None) => None,
+        (BrokerWait::FailingInOutage, None) => {
+            driver.has_outage(now()).then(|| HostError::no_replica("the broker cannot be reached"))
+        }
+        (BrokerWait::Fully, None) => congestion(driver, now()),
+    }
+}
+
+fn throttled(reason: &str) -> String {
+    format!("the store is limiting the rate of writes ({reason})")
+}
+
+/// Returns why a write that would wait for the broker's confirm has too little chance to get it.
+fn congestion<H: Host>(driver: &Driver<H>, now: Now) -> Option<HostError> {
     let (is_unread, is_full) = (driver.has_missed_poll(), driver.has_too_many_waiting(now));
     if driver.overload().is_some() || ((is_unread || is_full) && driver.is_contended(now)) {
         Some(HostError::retryable("busy", format!("{OVERLOADED}; nothing was applied")))
@@ -116,14 +153,23 @@ fn rejection<H: Host>(driver: &Driver<H>, now: Now) -> Option<HostError> {
     }
 }
 
-/// Returns the error for `Action::Unconfirmed`, if its cause is an overloaded bucket.
-pub fn overload_error<H: Host>(driver: &Driver<H>, now: Now) -> Option<HostError> {
-    driver.is_contended(now).then(|| HostError::applied(OVERLOADED))
+/// Returns the error for `Action::Unconfirmed`, if a bucket that responds is its cause.
+pub fn bucket_error<H: Host>(driver: &Driver<H>, now: Now) -> Option<HostError> {
+    let store = driver.store()?;
+    if let Some(reason) = &store.write_rejection {
+        let message = format!("the bucket rejects this replica's writes, so it has discarded this one: {reason}");
+        return Some(HostError::new(503, "unconfirmed", message));
+    }
+    match &store.throttling {
+        _ if driver.is_contended(now) => Some(HostError::applied(OVERLOADED)),
+        throttling => Some(HostError::applied(&throttled(&throttling.as_ref()?.reason))),
+    }
 }
 
 /// Completes `Task::CountUnsent`, given the replica's `/v1/status`.
 pub fn report_unsent<H: Host>(driver: &mut Driver<H>, status: &Value, now: Now) {
     driver.peers(PeerStatus::from_fields(|at| status.pointer(at)?.as_u64(), |at| status.pointer(at)?.as_bool()), now);
+    driver.due_triggers(has_due_triggers(status));
     driver.sharing(is_sharing(status), now);
     driver.unsent(usize::try_from(status["unsettled"].as_u64().unwrap_or(0)).unwrap_or(usize::MAX), now);
 }

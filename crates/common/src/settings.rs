@@ -19,6 +19,7 @@ mod provider;
 pub mod render;
 mod replica;
 mod setting;
+mod store;
 pub mod table;
 mod values;
 
@@ -28,4 +29,5 @@ pub use names::{closest, environment_variable, spin_variable, unknown_variables}
 pub use provider::{JwksSource, ProviderSettings};
 pub use replica::{ReplicaSettings, log_mib, queue_type};
 pub use setting::{EMBEDDED, LAMBDA, NATIVE, SPIN, Setting, SettingDefault};
+pub use store::{BucketAddress, StoreSettings};
 pub use values::{SettingError, SettingOrigin, SettingValues};

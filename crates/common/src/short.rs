@@ -97,8 +97,8 @@ pub(crate) fn is_sharing(status: &Value) -> bool {
     status["repair"]["sharing"] == true
 }
 
-fn has_due_triggers(status: &Value) -> bool {
-    status["triggers"]["due"].as_u64() > Some(0)
+pub(crate) fn has_due_triggers(status: &Value) -> bool {
+    ["due", "unchecked"].iter().any(|count| status["triggers"][count].as_u64() > Some(0))
 }
 
 #[cfg(test)]

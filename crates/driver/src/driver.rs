@@ -6,6 +6,7 @@ mod handover;
 mod outage;
 mod polling;
 mod short;
+mod store;
 mod turn;
 
 use std::collections::VecDeque;
@@ -20,6 +21,7 @@ pub use self::polling::Recency;
 use self::polling::{PollingState, QueuedRequest};
 pub use self::short::ShortPolicy;
 use self::short::ShortState;
+pub use self::store::{StoreCondition, Throttling};
 use crate::backoff::Backoff;
 use crate::confirm_watch::ConfirmWatch;
 use crate::drain::DrainProgress;
@@ -45,8 +47,6 @@ const CATCH_UP_PAUSE_MAX: Duration = Duration::from_millis(100);
 const BROKER_WAIT: Duration = Duration::from_secs(2);
 /// Minimum interval between ticks, in case the component keeps requesting an immediate tick.
 const TICK_MIN: Duration = Duration::from_millis(1);
-
-const BROKER_HEADER: &str = "dayfly-broker";
 
 /// The lifecycle phase of a replica.
 #[derive(Debug)]
@@ -143,6 +143,10 @@ pub struct Driver<H: Host> {
     link: ConnectionPhase,
     /// Whether the host has a connection or connection attempt that the driver has not yet closed.
     is_attached: bool,
+    /// Whether the connection is down because it failed, and not because the driver closed it.
+    is_cut_off: bool,
+    /// Whether the latest publish outcome was a rejection.
+    was_rejected: bool,
     /// Whether a lost broker connection still has to be reported to the component.
     has_lost_link: bool,
     /// Whether the component still has to be notified that the broker log may have lost data.
@@ -220,6 +224,8 @@ impl<H: Host> Driver<H> {
             phase: DriverPhase::Frozen,
             link: ConnectionPhase::Down(now.steady),
             is_attached: false,
+            is_cut_off: false,
+            was_rejected: false,
             has_lost_link: false,
             log_may_be_lost: false,
             backoff: Backoff::default(),
@@ -341,7 +347,7 @@ impl<H: Host> Driver<H> {
     /// Reports that the broker connection is established. `backlog` is the number of inbox messages
     /// to process before serving requests.
     pub fn linked(&mut self, backlog: usize, now: Now) {
-        self.link = ConnectionPhase::Up;
+        (self.link, self.is_cut_off, self.was_rejected) = (ConnectionPhase::Up, false, false);
         self.is_attached = true;
         self.renew_wanted_poll();
         let until = now.steady + CATCH_UP_MAX;
@@ -370,6 +376,7 @@ impl<H: Host> Driver<H> {
     /// random number between 0 and 1, used for the reconnect delay.
     pub fn unlinked(&mut self, jitter: f64, now: Now) {
         self.has_lost_link |= self.is_linked();
+        self.is_cut_off = true;
         let delay = self.backoff.pause(jitter);
         self.forget_link(now.steady + delay);
         if let (DriverPhase::Waking { timeout, .. }, Some(_)) = (&mut self.phase, &self.short) {
@@ -416,6 +423,7 @@ impl<H: Host> Driver<H> {
         for receipt in outcomes.into_iter().filter_map(|(id, outcome)| self.frames.settle(id, outcome, now.steady)) {
             self.confirm_watch = ConfirmWatch::new(now.steady);
             self.rejection_watch.note(receipt.verdict, now.steady);
+            self.was_rejected = receipt.verdict == BrokerOutcome::Failed && self.polling.is_none();
             self.receipts.push(receipt);
         }
     }
@@ -467,17 +475,26 @@ impl<H: Host> Driver<H> {
     /// replica runs (`Lease::Granted`), a frozen replica drops the request, except during a
     /// [short invocation](Driver::shorten).
     pub fn ask(&mut self, request: H::Request) {
+        self.ask_write(request, Recency::Latest);
+    }
+
+    /// Like [`Driver::ask_with`], for a request that writes.
+    pub fn ask_write(&mut self, request: H::Request, recency: Recency) {
         if let Some(short) = &mut self.short {
             short.note_write();
         }
-        self.ask_with(request, Recency::Latest);
+        self.enqueue(QueuedRequest::new(request, recency, true));
     }
 
     /// Like [`Driver::ask`], for a request that needs the given recency of a
     /// [polling](Driver::poll_remote_writes) replica.
     pub fn ask_with(&mut self, request: H::Request, recency: Recency) {
+        self.enqueue(QueuedRequest::new(request, recency, false));
+    }
+
+    fn enqueue(&mut self, request: QueuedRequest<H::Request>) {
         if !self.is_frozen() || self.policy.lease.span().is_some() || self.is_invoked() {
-            self.requests.push_back(QueuedRequest::new(request, recency));
+            self.requests.push_back(request);
         }
     }
 
@@ -487,15 +504,6 @@ impl<H: Host> Driver<H> {
         if self.awake_until.is_some() {
             self.passive_requests.push_back(request);
         }
-    }
-
-    /// Sets the header that decides whether the component may apply a write with an idempotency
-    /// key while it is bootstrapping or cut off. `waits_for_broker` is whether the host
-    /// acknowledges a write only once the broker has confirmed it.
-    pub fn describe_broker(&self, headers: &mut Vec<(String, String)>, waits_for_broker: bool) {
-        headers.retain(|(name, _)| !name.eq_ignore_ascii_case(BROKER_HEADER));
-        let state = if waits_for_broker { (!self.is_linked()).then_some("down") } else { Some("optional") };
-        headers.extend(state.map(|state| (BROKER_HEADER.to_owned(), state.to_owned())));
     }
 
     /// Holds a response until the broker confirms frame `id`.

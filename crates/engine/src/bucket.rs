@@ -1,6 +1,7 @@
 //! A client for S3-compatible stores, Google Cloud Storage and Azure Blob Storage, with retries.
 //! `crate::archive` defines the objects that they hold.
 
+mod credentials;
 mod log_client;
 mod provider;
 mod transient;
@@ -15,6 +16,8 @@ use std::time::Duration;
 use crate::broker::BoxFuture;
 use crate::{CheckpointError, LEAVE_TIMEOUT, Objects, SystemWorld, World};
 use bytes::Bytes;
+use dayfly_common::aws::describe_store_error;
+use dayfly_common::settings::StoreSettings;
 use object_store::path::Path;
 use object_store::{Error, GetOptions, ListResult, ObjectStore, ObjectStoreExt};
 use tokio::time::{Instant, sleep};
@@ -54,6 +57,14 @@ impl Bucket {
     /// Fails if the URL is malformed or credentials are missing. The caller should prefix the
     /// message with the name of the setting that holds the URL.
     pub fn open(url: &str, cluster: &str) -> Result<Self, String> {
+        Self::open_with(url, cluster, &StoreSettings::default())
+    }
+
+    /// Like [`Self::open`], but `settings` take precedence over the environment for S3.
+    ///
+    /// # Errors
+    /// Fails like [`Self::open`].
+    pub fn open_with(url: &str, cluster: &str, settings: &StoreSettings) -> Result<Self, String> {
         let malformed = || provider::FORMS.to_owned();
         let (scheme, rest) = url.split_once("://").ok_or_else(malformed)?;
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
@@ -64,7 +75,7 @@ impl Bucket {
         }
         let directory = Path::parse(prefix).map_err(|_| malformed())?.join(cluster);
         let listing_timeout = ListingTimeout::default();
-        let store = provider::open(scheme, bucket, listing_timeout.clone()).ok_or_else(malformed)?;
+        let store = provider::open(scheme, bucket, settings, listing_timeout.clone()).ok_or_else(malformed)?;
         let store = store.map_err(|reason| format!("cannot be used: {reason}"))?;
         Ok(Self {
             store,
@@ -147,22 +158,10 @@ impl Bucket {
     }
 }
 
-/// Summarizes the store's error response in one line. The rest of the XML is omitted because it
-/// echoes the request, including its session token.
+/// Summarizes the store's error response in one line.
 fn summarize_error(cause: &str) -> String {
-    let element = |name: &str| cause.split_once(&format!("<{name}>"))?.1.split(['<', '\n']).next();
-    let Some(code) = element("Code") else {
-        return cause.lines().next().unwrap_or_default().chars().take(300).collect();
-    };
-    let advice = match code {
-        "NoSuchBucket" | "ContainerNotFound" => "; create the bucket first",
-        "AuthorizationHeaderMalformed" | "PermanentRedirect" => "; AWS_REGION must be the bucket's region",
-        "AccessDenied" | "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "AuthorizationFailure" => {
-            "; check the credentials, and that they allow listing, reading, writing and deleting objects there"
-        }
-        _ => "",
-    };
-    format!("{code} ({}){advice}", element("Message").unwrap_or_default())
+    let described = cause.find("<Code>").and_then(|at| describe_store_error(&cause[at..]));
+    described.unwrap_or_else(|| cause.lines().next().unwrap_or_default().chars().take(300).collect())
 }
 
 impl fmt::Display for Bucket {

@@ -4,9 +4,12 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use dayfly_bucket_log::{BucketLog, ConditionCheck, LogFailure, LogIdentity, LogLimits, ObjectReply, ObjectRequest};
+use dayfly_bucket_log::{BucketLog, LogFailure, LogIdentity, LogLimits, ObjectOutcome, ObjectReply, ObjectRequest};
 
 use crate::broker_error::BrokerError;
+
+/// The delays before a check repeats a request. Together they outlast a limit of one write a second.
+const CHECK_DELAYS_MS: [u64; 4] = [100, 400, 1_000, 2_000];
 
 /// The bucket of a bucket-only cluster, shared by all replicas in a process.
 #[derive(Clone)]
@@ -29,16 +32,13 @@ impl BucketBroker {
         Self { name, max_staleness, send: Arc::new(send), identity: Arc::default() }
     }
 
-    /// Tests that the store enforces conditional writes. Blocks meanwhile.
+    /// Tests that a write can commit, and only if its condition holds. Blocks meanwhile.
     ///
     /// # Errors
-    /// Fails if it does not, or cannot be written to.
+    /// Fails if the store ignores a condition, or cannot be written to.
     pub fn check_conditions(&self) -> Result<(), String> {
-        let mut check = ConditionCheck::full();
-        while let Some(request) = check.request() {
-            check.advance(&(self.send)(request).outcome)?;
-        }
-        Ok(())
+        dayfly_bucket_log::check_conditions(|request| self.send_with_retries(request))?;
+        dayfly_bucket_log::check_commits(|request| self.send_with_retries(request))
     }
 
     /// Returns whether the bucket has a database, without changing it. Blocks meanwhile.
@@ -46,7 +46,18 @@ impl BucketBroker {
     /// # Errors
     /// Fails if a replica could not start from the objects.
     pub fn check_database(&self) -> Result<bool, String> {
-        dayfly_bucket_log::inspect(|request| (self.send)(request).outcome)
+        dayfly_bucket_log::inspect(|request| self.send_with_retries(request))
+    }
+
+    fn send_with_retries(&self, request: ObjectRequest) -> ObjectOutcome {
+        for delay_ms in CHECK_DELAYS_MS {
+            let ObjectReply { outcome, retry_after, .. } = (self.send)(request.clone());
+            if !matches!(outcome, ObjectOutcome::Busy | ObjectOutcome::Throttled(_) | ObjectOutcome::Failed(_)) {
+                return outcome;
+            }
+            std::thread::sleep(retry_after.max(Duration::from_millis(delay_ms)));
+        }
+        (self.send)(request).outcome
     }
 
     pub(crate) fn new_log(&self, seed: u64) -> BucketLog {

@@ -46,6 +46,7 @@ use self::native::{ConfirmWaiter, DriverClock, QueuedInvocation, ResponseChannel
 use self::recycling::Recycler;
 use self::replay::{LogReadResult, LogReplayer};
 use self::reporter::StatusPublisher;
+pub use self::responses::error_response;
 use self::storage::{Checkpointer, StorageEvent};
 pub use self::subscription::Watched;
 use self::watches::WatchedReads;

@@ -92,7 +92,7 @@ pub use checkpoint::{
 pub use compat::{Chance, DirectoryVault, FolderLock, LEAVE_PATIENCE, MemoryVault, Vault, VaultError, usual_config};
 pub use dayfly_amqp::Secret;
 pub use dayfly_common::short::ShortSettings;
-pub use drive::{Latency, Received, Sent, Traffic, Volume, Watched};
+pub use drive::{Latency, Received, Sent, Traffic, Volume, Watched, error_response};
 pub use instance::{Instance, default_config};
 pub use limits::{KeyLimits, Limits};
 pub use lost::{CallError, Cause, Lost};

@@ -37,6 +37,7 @@ impl HostRuntime {
                         access.link.log.snapshot(parts);
                     }
                 }
+                LinkTask::Discard => self.take(bucket::discard()),
                 LinkTask::Linked => self.note_linked(0, 0),
                 LinkTask::Failed(failure) => self.fail_bucket(failure),
                 LinkTask::Warning(text) => self.log("warn", text),
@@ -74,7 +75,7 @@ impl HostRuntime {
     /// that of the lookup's previous step.
     pub(crate) fn sign_bucket_requests(&mut self, outcome: Option<Outcome>) {
         let Some(access) = self.link.bucket() else { return };
-        let found = match access.role.look_up(&self.settings.platform.credentials, outcome, wall_ms()) {
+        let found = match access.role.look_up(&access.credentials, outcome, wall_ms()) {
             Lookup::Needs(command) => return self.begin_operation(PendingOperation::BucketCredentials, command),
             Lookup::Done(found) => found,
         };
@@ -100,11 +101,12 @@ impl HostRuntime {
     /// Reports the response to a `fetch`, with one `name: value` per line of `headers`.
     pub fn complete_fetch(&mut self, id: u32, status: u16, headers: &str, body: Vec<u8>) {
         let headers = parse_headers(headers).unwrap_or_default();
-        let [location, etag, date] = ["location", "etag", "date"].map(|name| header(&headers, name));
+        let [location, etag, date, retry_after] =
+            ["location", "etag", "date", "retry-after"].map(|name| header(&headers, name));
         let Some(&PendingOperation::Bucket(number)) = self.operations.get(&id) else {
             return self.complete(id, Outcome::Fetched((status, location.map(str::to_owned), body)));
         };
         self.operations.remove(&id);
-        self.finish_bucket_request(number, S3Response { status, etag, date, body }.into());
+        self.finish_bucket_request(number, S3Response { status, etag, date, retry_after, body }.into());
     }
 }

@@ -30,6 +30,7 @@ pub enum ClusterLink {
 pub struct BucketAccess {
     pub link: BucketLink,
     pub location: S3Location,
+    pub credentials: CredentialSource,
     pub role: RoleCredentials,
     /// The requests that wait for credentials.
     pub unsigned: Vec<(u64, ObjectRequest)>,
@@ -51,14 +52,17 @@ impl ClusterLink {
             let broker = MemoryBroker::new(MemoryBrokerLimits::default());
             return Ok(Self::Solo(Box::new(SoloLink { broker, name, events: VecDeque::new() })));
         };
-        if shared.bucket_only.is_some() {
-            if let CredentialSource::Fixed(Err(reason)) = &settings.platform.credentials {
-                return Err(reason.clone());
-            }
+        if let Some(bucket) = &shared.bucket_only {
+            let credentials = match (&bucket.store.credentials, &settings.platform.credentials) {
+                (Some(own), _) => CredentialSource::Fixed(Ok(own.clone())),
+                (None, CredentialSource::Fixed(Err(reason))) => return Err(reason.clone()),
+                (None, source) => source.clone(),
+            };
             let variable = |name: &str| settings.platform.bucket_variables.get(name).cloned();
             return Ok(Self::Bucket(Box::new(BucketAccess {
                 link: BucketLink::new(BucketLog::new(LogLimits::default(), None, random())),
-                location: S3Location::new(url, &shared.cluster, variable)?,
+                location: S3Location::new(bucket, &shared.cluster, variable)?,
+                credentials,
                 role: RoleCredentials::default(),
                 unsigned: Vec::new(),
                 has_started: false,

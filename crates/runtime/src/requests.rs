@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use dayfly_common::driving::{Queueing, admit, catching_up, overload_error};
+use dayfly_common::driving::{Queueing, admit, bucket_error, catching_up, hold};
 use dayfly_common::http::HostError;
 use dayfly_common::http::confirm::{self, BrokerWait};
 use dayfly_common::http::wait::{WaitOptions, is_not_yet, is_read};
@@ -202,10 +202,7 @@ impl HostRuntime {
             let until = open.arrived + timeout;
             self.hold_long_poll(id, response, until);
         } else if let Some(frame) = after.filter(|_| open.confirmation.broker != BrokerWait::Never) {
-            match open.confirmation.broker {
-                BrokerWait::Briefly => self.driver.respond_soon(frame, (id, response), now()),
-                BrokerWait::Never | BrokerWait::Fully => self.driver.respond_after(frame, (id, response), now()),
-            }
+            hold(&mut self.driver, open.confirmation.broker, frame, (id, response), now());
             self.mark_applied(id);
         } else {
             self.respond_once_stored(id, response);
@@ -256,13 +253,14 @@ impl HostRuntime {
 
     /// Finishes a request whose write the broker did not confirm in time.
     pub(crate) fn respond_unconfirmed(&mut self, id: u32, mut response: PlainResponse) {
-        if self.requests.open.get(&id).is_some_and(|open| open.confirmation.broker == BrokerWait::Briefly) {
+        let has_outage = self.driver.has_outage(now());
+        if self.requests.open.get(&id).is_some_and(|open| open.confirmation.broker.succeeds_unconfirmed(has_outage)) {
             confirm::drop_session_token(&mut response.headers);
             return self.respond_once_stored(id, response);
         }
         let error = match &self.link_error {
             Some(reason) => HostError::applied(&format!("the broker cannot be reached ({reason})")),
-            None => overload_error(&self.driver, now())
+            None => bucket_error(&self.driver, now())
                 .unwrap_or_else(|| HostError::unconfirmed(self.driver.is_linked().then(|| self.link.blocked()))),
         };
         if !self.settings.shares_store() {

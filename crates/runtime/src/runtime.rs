@@ -187,10 +187,13 @@ impl HostRuntime {
         }
     }
 
-    /// Drops the work that depends on the state, which the replica has discarded after a freeze
-    /// longer than `retention`.
+    /// Drops the work that depends on the state, which the replica has discarded.
     fn note_reset(&mut self) {
-        self.log("warn", "the replica was frozen for longer than the retention period, and is bootstrapping again");
+        let message = match self.link {
+            ClusterLink::Bucket(_) => "the replica has discarded its state, and is loading the database again",
+            _ => "the replica was frozen for longer than the retention period, and is bootstrapping again",
+        };
+        self.log("warn", message);
         self.fail_unstored_outputs();
         self.end_subscriptions();
         // The replica may reuse the ids of calls.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_common::settings::{
-    LAMBDA, ProviderSettings, ReplicaSettings, SettingError, SettingOrigin, SettingValues, environment_variable, table,
+    LAMBDA, ProviderSettings, ReplicaSettings, SettingError, SettingOrigin, SettingValues, StoreSettings,
+    environment_variable, table,
 };
 use dayfly_common::short::{LINGER_CONFIRMED, ShortSettings};
 use dayfly_engine::bucket::Bucket;
@@ -85,7 +86,9 @@ impl LambdaSettings {
         };
         let confirm =
             Confirm::of_word(values.text(&table::CONFIRM)).expect("the settings table only allows valid confirm modes");
-        let bucket = values.text_given(&table::DATA).map(|url| Bucket::open(url, &settings.cluster)).transpose();
+        let store = StoreSettings::new(&values)?;
+        let bucket =
+            values.text_given(&table::DATA).map(|url| Bucket::open_with(url, &settings.cluster, &store)).transpose();
         let bucket = bucket.map_err(|reason| values.reject(&table::DATA, &reason))?.map(Arc::new);
         let bucket_broker =
             settings.bucket_only.as_ref().map(|it| BucketBroker::open(it, &settings.cluster)).transpose()?;

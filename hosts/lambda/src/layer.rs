@@ -130,8 +130,12 @@ async fn follow_invocation(backend: &LayerBackend, telemetry: &InvocationTelemet
     if wait_until_ms <= now_ms() {
         return backend.enter(EnvironmentPhase::Untracked);
     }
+    backend.set_timeout(Some(deadline_ms));
     backend.enter(EnvironmentPhase::Invocation { deadline_ms: deadline_ms - DEADLINE_MARGIN_MS });
     let done = timeout_at(instant(wait_until_ms), telemetry.done(request_id)).await;
+    if done.is_ok() {
+        backend.set_timeout(None);
+    }
     if let Ok(Err(reason)) = done {
         warn!(request_id, "{reason}, so each response waits until the replica is suspended");
     }

@@ -1,6 +1,8 @@
 //! `dayfly doctor`: checks the configured broker, storage and keys, and suggests a fix for each
 //! problem.
 
+mod bucket;
+
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -10,7 +12,7 @@ use dayfly_cli::{TextTable, text};
 use dayfly_common::http::outbound;
 use dayfly_common::settings::{ProviderSettings, SettingValues, table};
 use dayfly_engine::amqp::{self, BrokerNode, DeliveryLimit, FiniteLimits, Flaw, Found, Inspection, Permission};
-use dayfly_engine::{AmqpConfig, BrokerError, BucketBroker};
+use dayfly_engine::{AmqpConfig, BrokerError};
 use serde_json::json;
 
 use crate::replica;
@@ -21,7 +23,7 @@ Checks whatever is configured: the broker, the directory or bucket, certificates
 
 Inspects the broker and tests the operations that replicas need, using a temporary queue and exchange
 (and a temporary stream with --broker-log). It does not change the cluster's queues or data. If the
-broker is a bucket, it tests conditional writes on the object `check`.
+broker is a bucket, it tests conditional writes on the object `check`, and loads the database.
 
 Each line starts with a result:
   ok    the check passed
@@ -108,7 +110,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
         _ if args.inbox.is_empty()
             && let Some(bucket) = replica::bucket_broker(&values)? =>
         {
-            check_bucket(&bucket)
+            bucket::check(&values, &bucket)
         }
         None if args.inbox.is_empty() => vec![warn(
             "no broker is configured, so only `dayfly up` can run".to_owned(),
@@ -132,18 +134,6 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let healthy = checks.iter().all(|check| check.status != CheckStatus::Fail);
     print(&checks, healthy, args.json)?;
     Ok(if healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-fn check_bucket(bucket: &BucketBroker) -> Vec<Check> {
-    if let Err(reason) = bucket.check_conditions() {
-        return vec![fail(format!("{bucket}: {reason}"), "correct this, or choose another --broker")];
-    }
-    let database = match bucket.check_database() {
-        Ok(true) => ok("the database has a valid head".to_owned()),
-        Ok(false) => ok("the prefix is empty, so the first replica will create a database".to_owned()),
-        Err(reason) => fail(reason, "no replica can start until this is corrected"),
-    };
-    vec![ok(format!("{bucket} enforces conditional writes")), database]
 }
 
 fn check_broker(config: &AmqpConfig, inboxes: &[String]) -> anyhow::Result<Vec<Check>> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context;
 use dayfly_cli::Failure;
 use dayfly_common::http::origin::OriginPolicy;
-use dayfly_common::settings::{BucketOnlySettings, ReplicaSettings, bucket_url, log_mib, queue_type};
+use dayfly_common::settings::{BucketOnlySettings, ReplicaSettings, StoreSettings, bucket_url, log_mib, queue_type};
 use dayfly_engine::bucket::Bucket;
 use dayfly_engine::contract::Config;
 use dayfly_engine::{
@@ -31,7 +31,7 @@ use crate::settings::{SettingError, SettingValues};
 /// Batching pays off because publishing one message to the broker costs as much as dozens of HTTP
 /// responses.
 const LOCAL_CONFIRM_BATCH_MS: u32 = 20;
-const COMPILING: &str =
+pub const COMPILING: &str =
     "compiling the replica for this machine, which can take half a minute; later starts use the cached code";
 const AWAKE_SECONDS_MIN: f64 = 1.0;
 /// How long remaining tasks get to finish when a tokio runtime shuts down.
@@ -113,7 +113,8 @@ pub fn memory_only_notice(values: &SettingValues) -> Option<&'static str> {
 /// check.
 pub fn bucket(values: &SettingValues) -> anyhow::Result<Option<Arc<dyn Objects>>> {
     let Some(url) = values.text_given(&DATA).filter(|data| Bucket::is_url(data)) else { return Ok(None) };
-    let bucket = Bucket::open(url, values.text(&CLUSTER)).map_err(|reason| values.reject(&DATA, &reason))?;
+    let bucket = Bucket::open_with(url, values.text(&CLUSTER), &StoreSettings::new(values)?)
+        .map_err(|reason| values.reject(&DATA, &reason))?;
     run_on_this_thread(|_| async { Ok(archive::probe(&bucket).await?) })?;
     Ok(Some(Arc::new(bucket)))
 }

@@ -21,10 +21,14 @@ export class ConnectionPool {
    */
   requestOptions(origin, openSocket) {
     const agent = this.#agents.get(origin) ?? this.#addAgent(origin);
-    for (const socket of Object.values(agent.freeSockets).flatMap((sockets) => sockets ?? [])) {
+    for (const socket of idleSockets(agent)) {
       if (Date.now() - (this.#idleSince.get(socket) ?? 0) > IDLE_MAX_MS) socket.destroy();
     }
     return { agent, openSocket };
+  }
+
+  closeIdle() {
+    for (const socket of [...this.#agents.values()].flatMap(idleSockets)) socket.destroy();
   }
 
   /** Closes all connections. The pool remains usable. */
@@ -39,6 +43,10 @@ export class ConnectionPool {
     this.#agents.set(origin, agent);
     return agent;
   }
+}
+
+function idleSockets(/** @type {import("node:http").Agent} */ agent) {
+  return Object.values(agent.freeSockets).flatMap((sockets) => sockets ?? []);
 }
 
 /**

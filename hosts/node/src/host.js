@@ -100,6 +100,11 @@ export class Host extends EventEmitter {
     return this.#runtime === undefined;
   }
 
+  /** Returns how long a call may take before the platform ends the handler that waits for it. */
+  timeLeftMs() {
+    return Infinity;
+  }
+
   /** @returns {string | undefined} */
   setting(/** @type {string} */ name) {
     return this.#guard((runtime) => runtime.setting(name));

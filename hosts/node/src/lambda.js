@@ -11,6 +11,8 @@ const CALL_MS = 120_000;
 /** The time granted for starting. Lambda allows 10 s for a function's initialization. */
 const START_MS = 8_000;
 const INVOCATION_MAX_MS = 900_000;
+/** How long before the function's timeout the replica is suspended, so that the handler can end. */
+const TIMEOUT_MARGIN_MS = 250;
 
 /**
  * Returns a host that suits the platform.
@@ -97,7 +99,7 @@ class InvokedHost extends Host {
 
   async runHandler(/** @type {() => unknown} */ handler, /** @type {number} */ remainingMs) {
     this.#hasRunHandler = true;
-    this.#begin(remainingMs);
+    this.#begin(remainingMs - Math.min(TIMEOUT_MARGIN_MS, remainingMs / 4));
     this.#running++;
     try {
       return await handler();
@@ -117,6 +119,11 @@ class InvokedHost extends Host {
     if (this.#running > 0) return work;
     const call = this.#beginCall(remainingMs);
     return work.finally(() => this.#endCall(call));
+  }
+
+  timeLeftMs() {
+    // The replica responds at its deadline, with a better error than the client's timeout.
+    return this.#running > 0 ? Math.max(this.#deadline - Date.now(), 0) + TIMEOUT_MARGIN_MS / 2 : Infinity;
   }
 
   /** @type {Host["readNow"]} */

@@ -46,6 +46,10 @@ export class LocalReplica {
     this.onClose(this.#host.failure !== undefined);
   }
 
+  timeLeftMs() {
+    return this.#host.timeLeftMs();
+  }
+
   closedError() {
     return this.#isClosed ? new DayflyError("closed", this.#host.failure ?? "the database is closed") : undefined;
   }

@@ -21,7 +21,7 @@ import { startTimer } from "./real-time.js";
 
 /** Errors whose messages are safe to log. Others may quote a URL or header that has a secret. */
 const OWN_ERRORS = ["INVALID_CA", "PROXY_FAILED"];
-const REPORTED_HEADERS = ["location", "etag", "date"];
+const REPORTED_HEADERS = ["location", "etag", "date", "retry-after"];
 /** An unwanted body is read up to this size, so that its connection can be reused. */
 const DRAIN_BYTES = 64 << 10;
 
@@ -41,6 +41,7 @@ export async function fetchResponse(request, { pool, ...common }, stop) {
   let isReusable = false;
   try {
     const outgoing = await createRequest(request, policy, stop.signal);
+    stop.signal.throwIfAborted();
     const response = await send(outgoing, request.body);
     const body = await readBody(response, request.readBytes + (policy.pool ? DRAIN_BYTES : 0));
     stop.signal.throwIfAborted();
@@ -50,6 +51,8 @@ export async function fetchResponse(request, { pool, ...common }, stop) {
     const headers = names.map((name) => `${name}: ${response.headers[name]}\n`).join("");
     return { status: Number(response.statusCode), headers, body };
   } catch (/** @type {any} */ error) {
+    // After a freeze, the other idle connections are probably dead too.
+    policy.pool?.closeIdle();
     if (stop.signal.aborted) throw new Error(`no response within ${request.timeoutMs / 1000} s`);
     throw new Error(`no response: ${OWN_ERRORS.includes(error.code) ? error.message : error.code}`);
   } finally {
@@ -85,7 +88,8 @@ async function createRequest({ method, body, ...request }, policy, signal) {
       ...policy.pool.requestOptions(url.origin, openSocket),
     });
     signal.addEventListener("abort", () => outgoing.destroy());
-    return outgoing;
+    // The request may be aborted before it is sent.
+    return outgoing.on("error", () => {});
   }
   const socket = await openSocket();
   return loadHttp().request({ method, path, headers, createConnection: () => socket });

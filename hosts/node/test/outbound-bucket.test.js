@@ -141,6 +141,26 @@ test("a request can be stopped while it connects", async (t) => {
   await assert.rejects(response, /no response/);
 });
 
+test("a request on an idle connection can be stopped before it is sent", async (t) => {
+  const [{ send }, stop] = [await startBucket(t), new AbortController()];
+  await send(200);
+  // Unlike a promise's callback, a timer lets the request's error come before its next step.
+  const response = new Promise((resolve) => {
+    setTimeout(() => {
+      resolve(send(200, {}, stop));
+      stop.abort();
+    });
+  });
+  await assert.rejects(response, /no response/);
+});
+
+test("one failure closes the other idle connections", async (t) => {
+  const { send, allClosed } = await startBucket(t);
+  await Promise.all([send(200), send(200), send(200)]);
+  await assert.rejects(send("reset"), /ECONNRESET/);
+  await allClosed();
+});
+
 test("a connection is not reused after a long freeze", async (t) => {
   const { send, sockets } = await startBucket(t);
   await send(200);

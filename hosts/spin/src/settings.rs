@@ -62,8 +62,8 @@ impl SpinSettings {
             dns_server: dns_server.transpose()?,
             ca: values.text_given(&table::BROKER_CA).map(str::to_owned),
         };
-        let [endpoint, region] = [&table::BUCKET_ENDPOINT, &table::BUCKET_REGION].map(|it| values.text(it).to_owned());
-        if bucket_url(&values).is_some() && endpoint == table::BUCKET_ENDPOINT.default.text() {
+        let (_, placeholder) = table::BUCKET_ENDPOINT.on(SPIN);
+        if bucket_url(&values).is_some() && values.text(&table::BUCKET_ENDPOINT) == placeholder.text() {
             return Err(
                 "bucket_endpoint is missing: it must be a URL such as https://s3.eu-west-1.amazonaws.com".to_owned()
             );
@@ -75,7 +75,7 @@ impl SpinSettings {
             transport: Transport::Socket,
             region: None,
             credentials: CredentialSource::Fixed(credentials(&values)),
-            bucket_variables: [("AWS_ENDPOINT_URL".to_owned(), endpoint), ("AWS_REGION".to_owned(), region)].into(),
+            bucket_variables: Default::default(),
         };
         let runtime = RuntimeSettings::new(values, platform)?;
         if runtime.provider.as_ref().is_some_and(|provider| matches!(provider.jwks, JwksSource::File(_))) {

@@ -200,7 +200,7 @@ fn unusable_bucket_is_reported_with_the_cause() -> Result<()> {
         ("DAYFLY_DATA", "s3:///x", 2, "s3://BUCKET/PREFIX"),
         ("AWS_SECRET_ACCESS_KEY", "wrong", 1, "check the credentials"),
         ("AWS_SESSION_TOKEN", "two\nlines", 1, "line break"),
-        ("AWS_REGION", "elsewhere", 1, "AWS_REGION must be the bucket's"),
+        ("AWS_REGION", "elsewhere", 1, "set bucket-region to the bucket's"),
         ("AWS_ENDPOINT_URL_S3", "127.0.0.1", 2, "AWS_ENDPOINT_URL_S3 must be http"),
     ] {
         expect_startup_failure(program(garage)?.env(variable, value), code, reason)?;

@@ -156,6 +156,18 @@ fn unreachable_broker_fails_the_request_but_not_the_function() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
+fn request_fails_before_a_short_timeout() -> Result<()> {
+    let (silent, code) = (TcpListener::bind("127.0.0.1:0")?, FunctionCode::layer_test_handler()?);
+    let broker = format!("amqp://guest:guest@{}/", silent.local_addr()?);
+    let function =
+        SimulatedFunction::start_with_timeout(&code, "short", &[("DAYFLY_BROKER", &broker)], Duration::from_secs(3))?;
+    let response = function.request(&increment())?;
+    ensure!(response.status == 503 && response.header("dayfly-time-left-ms").is_some(), "{response:?}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn token_keys_apply_to_the_handler() -> Result<()> {
     let dayfly = |arguments: &[&str], keys: Option<&str>| -> Result<String> {
         let variables = keys.map(|keys| ("DAYFLY_TOKEN_KEYS", keys));

@@ -113,7 +113,11 @@ impl SimCluster<'_> {
         match (event, self.bucket.hosts.get_mut(&id)) {
             (BucketEvent::Arrive(number, request), _) => {
                 let is_busy = matches!(request, ObjectRequest::Put(..)) && self.happens(self.plan.failure);
-                let outcome = if is_busy { ObjectOutcome::Busy } else { self.bucket.store.run(request)? };
+                let outcome = match is_busy {
+                    true if self.happens(250) => ObjectOutcome::Throttled("SlowDown".to_owned()),
+                    true => ObjectOutcome::Busy,
+                    false => self.bucket.store.run(request)?,
+                };
                 number
                     .into_iter()
                     .for_each(|number| self.transmit_event(id, BucketEvent::Reply(number, outcome.clone())));
@@ -207,6 +211,7 @@ impl SimCluster<'_> {
                     receipts.filter(|it| self.nodes[id.0].outstanding.remove(&it.id)).collect();
                 self.settle(id, &receipts)?;
             }
+            LogEvent::Discard => bail!("the store rejects no write"),
             LogEvent::Returned(body) => self.receive(id, &[body])?,
             LogEvent::Failed(LogFailure::Fatal(reason) | LogFailure::Rejected(reason)) => bail!(reason),
             LogEvent::Failed(LogFailure::Unreachable(_)) => self.fail_outstanding(id)?,

@@ -237,8 +237,14 @@ fn lost_or_replaced_objects_stop_the_replica() -> Result<()> {
         rig.objects().remove(key);
         rig.objects().extend(body.map(|body| (key.to_owned(), body)));
         let damaged = rig.objects().clone();
-        stops_running.then(|| assert_stops(rig.increment(running, 1), reason));
-        stops_new.then(|| assert_stops(rig.start(), reason));
+        // A replica repeats a read that may be stale.
+        let increment = |rig: &mut Rig| {
+            rig.refresh(running)?;
+            rig.send(running, COUNTER, &json!({"increment": 1}))?;
+            rig.0.run_for(2_000)
+        };
+        stops_running.then(|| assert_stops(increment(&mut rig), reason));
+        stops_new.then(|| assert_stops(rig.start().and_then(|_| rig.0.run_for(2_000)), reason));
         assert_eq!(*rig.objects(), damaged);
     }
     Ok(())
@@ -264,7 +270,7 @@ fn requested_snapshot_replaces_the_whole_log() -> Result<()> {
     rig.increment(writer, 30)?;
     rig.write(writer, "/v1/snapshot", Value::Null)?;
     let kinds: Vec<&str> = rig.objects().keys().filter_map(|key| key.split('-').next()).collect();
-    assert_eq!(kinds, ["check", "database", "head", "snapshot"]);
+    assert_eq!(kinds, ["attempts", "check", "database", "head", "snapshot"]);
     rig.refresh(reader)?;
     assert_eq!(rig.get(reader, COUNTER)["value"], 30);
     Ok(())

@@ -22,6 +22,7 @@ Token = str | Callable[[], str | Awaitable[str]] | None
 _NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 # asyncio raises RuntimeError if the caller's httpx client has a connection of another event loop.
 CONNECTION_ERRORS = (httpx.RequestError, OSError, RuntimeError)
+_HEALTH_CHECK_SECONDS = 0.4
 _HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 _HEADER_VALUE = re.compile(r"[!-~]([ -~]*[!-~])?")
 
@@ -54,6 +55,8 @@ class Request:
     # Whether this request continues a watch that has already had a value.
     is_resumed: bool = False
     confirm: str | None = None
+    # With "accept" or "fail", the write waits for a broker that works, and not for one that is down.
+    outage: str | None = None
     # A page is waiting for this request. It has a short deadline, does not wait for a busy replica,
     # and drops a confirmation that the server forbids.
     is_urgent: bool = False
@@ -90,6 +93,9 @@ class Failure:
     # The name of the replica that responded, and whether it has finished bootstrapping.
     replica: str | None = None
     is_complete: bool = True
+    is_timeout: bool = False
+    # The seconds that a function's invocation has left for retries, if the replica reports them.
+    time_left: float | None = None
 
     @property
     def is_unknown_route(self) -> bool:
@@ -111,6 +117,8 @@ class Cluster:
     fresh: Fresh = False
     # By default, this leaves time to serve a page within two seconds.
     urgent_deadline: float = field(default=1.8, init=False)
+    # Whether an urgent request may then keep waiting at a responsive replica for a slow broker.
+    awaits_slow_broker: bool = field(default=True, init=False)
     # The index of the URL that new calls try first.
     preferred: int = field(default=0, init=False)
     keys: KeySource = field(default_factory=KeySource, init=False, repr=False)
@@ -130,6 +138,7 @@ class Cluster:
     def configured(cls, urls: Sequence[str], settings: Settings) -> "Cluster":
         cluster = cls(urls, **settings)
         cluster.urgent_deadline = settings.get("deadline", cluster.urgent_deadline)
+        cluster.awaits_slow_broker = "deadline" not in settings
         return cluster
 
     def leave(self, index: int) -> int:
@@ -163,6 +172,12 @@ class Cluster:
         if outcome.code == "forbidden" and not named.startswith("/v1/data/"):
             return outcome
         return Failure(UNSAFE_PATH, 400, "bad_key", is_transient=False)
+
+    def is_running(self, index: int) -> Plan[bool]:
+        """Returns whether the replica responds promptly to a request that needs no broker."""
+        outcome = yield from self.attempt(index, Request("GET", "/healthz"), {}, _HEALTH_CHECK_SECONDS)
+        # The response need not be JSON.
+        return isinstance(outcome, Success) or (outcome.status or 500) < 500
 
     def _send(
         self, base: str, target: str, request: Request, headers: dict[str, str], limit: float
@@ -208,11 +223,14 @@ class Cluster:
                     return Failure("timed out while reading the response body", in_doubt=True)
         except CONNECTION_ERRORS as error:
             is_down = isinstance(error, httpx.ConnectError)
-            return Failure(repr(error), in_doubt=not isinstance(error, _NOT_SENT), is_down=is_down)
+            in_doubt, is_timeout = not isinstance(error, _NOT_SENT), isinstance(error, httpx.ReadTimeout)
+            return Failure(repr(error), in_doubt=in_doubt, is_down=is_down, is_timeout=is_timeout)
         outcome = _classify(request, response, bytes(content))
         if isinstance(outcome, Failure):
             outcome.replica = response.headers.get("dayfly-replica")
             outcome.is_complete = response.headers.get("dayfly-complete") != "false"
+            if (left_ms := response.headers.get("dayfly-time-left-ms", "")).isdecimal():
+                outcome.time_left = int(left_ms) / 1000
         return outcome
 
     def _headers(self, http: httpx.Client | httpx.AsyncClient, own: dict[str, str]) -> Plan[dict[str, str]]:

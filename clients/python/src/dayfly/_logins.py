@@ -33,7 +33,7 @@ class Logins:
             raise ValueError(f'outage must be "accept" or "fail", not {outage!r}')
         self.client, self._prefix = client, prefix
         self._requester = client._requester.lenient().with_fresh(fresh)
-        self._login_options: RequestOptions = _BEST_EFFORT if outage == "accept" else {}
+        self._outage = outage
 
     def load(self, id: str) -> str | None:
         """Returns the text of a valid session. The id may be any text from a cookie."""
@@ -54,7 +54,7 @@ class Logins:
         key, ttl = self._prefix + id, min(seconds, _TTL_SECONDS_MAX)
         if ttl > 0:
             data = op.lwwregister(key).set(text, expires_in=ttl)
-            self._write(self._login_options, data, op.dwflag(key).enable(expires_in=ttl))
+            self._write(self._outage, data, op.dwflag(key).enable(expires_in=ttl))
 
     def update(self, id: str, text: str | None, seconds: float) -> bool:
         """Renews a session, and replaces its text unless that is None. Returns False if it has ended."""
@@ -68,7 +68,7 @@ class Logins:
         register = op.lwwregister(key)
         data = register.expire(expires_in=ttl) if text is None else register.set(text, expires_in=ttl)
         try:
-            self._write(_BEST_EFFORT, data, op.dwflag(key).expire(expires_in=ttl))
+            self._write(None if text is None else self._outage, data, op.dwflag(key).expire(expires_in=ttl))
         except Unavailable as error:
             # If the replica has no room for more unconfirmed writes, a later request renews the session.
             if text is not None or error.code != "busy":
@@ -80,12 +80,12 @@ class Logins:
             return
         data, flag = op.lwwregister(self._prefix + id).delete(), op.dwflag(self._prefix + id)
         try:
-            self._write(self._login_options, data, flag.disable(expires_in=_LOGOUT_SECONDS))
+            self._write(self._outage, data, flag.disable(expires_in=_LOGOUT_SECONDS))
         except Refused as error:
             if error.code != "store_full":
                 raise
             # There is no room to record the logout, but a session without a flag is invalid too.
-            self._write(self._login_options, data, flag.delete())
+            self._write(self._outage, data, flag.delete())
 
     def _fits(self, id: str) -> bool:
         return id.isprintable() and len((self._prefix + id).encode()) <= NAME_BYTES_MAX
@@ -99,6 +99,7 @@ class Logins:
         response = self.client._mode.run(self._requester.with_fresh(fresh).send(request))
         return [item.get("value") for item in response.body["values"]], response.headers.get(FRESH) == "true"
 
-    def _write(self, options: RequestOptions, *operations: Operation[Any]) -> None:
-        request = Request("POST", "/v1/batch", body=to_json(as_batch(operations)), is_urgent=True)
-        self.client._mode.run(self._requester.write(request, options))
+    def _write(self, outage: Outage | None, *operations: Operation[Any]) -> None:
+        """Without `outage`, waits only briefly for the broker."""
+        request = Request("POST", "/v1/batch", body=to_json(as_batch(operations)), outage=outage, is_urgent=True)
+        self.client._mode.run(self._requester.write(request, {} if outage == "fail" else _BEST_EFFORT))

@@ -1,7 +1,9 @@
 """Retries and failover: when to resend a request, to which URL, and which error to raise."""
 
 import itertools
+import math
 import random
+import re
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -29,6 +31,10 @@ _POLL_SECONDS = 10
 _SESSION_WAIT_SECONDS = 1
 # With several URLs, the share of its deadline after which an urgent request tries the next one.
 _URGENT_ATTEMPT_SHARE = 0.7
+# How much longer an urgent request may wait at a responsive replica for a slow broker.
+_SLOW_BROKER_SECONDS = 11
+# An attempt needs this much of a function's remaining time.
+_LAST_ATTEMPT_SECONDS = 0.5
 _NOT_FRESH = 'this server is too old for fresh reads: upgrade it, or use fresh="best-effort"'
 _LOST = "earlier writes of this session appear to be lost, and the session no longer waits for them"
 
@@ -98,7 +104,7 @@ class Requester:
                 if rejection.code == "needs_upgrade" and _KEY in request.headers and may_drop_key:
                     del request.headers[_KEY]
                 elif rejection.code == "confirm_forbidden" and request.is_urgent and request.confirm:
-                    request.confirm = None
+                    request.confirm, request.outage = None, request.outage and "fail"
                 else:
                     raise
 
@@ -125,6 +131,8 @@ class Requester:
         fresh, waiver = self.fresh if self.fresh and request.is_data_read else False, Waiver()
         # The URLs that have held a best-effort read. Holding it again would only waste time.
         held: set[int] = set()
+        # When a function must stop retrying.
+        last_attempt_at = math.inf
         began, has_time_to_waive = time.monotonic(), waiver.fits_before(end)
         for count in itertools.count(1):
             if index in held:
@@ -137,6 +145,10 @@ class Requester:
             if after and finding is not Finding.PRESENT and not request.hold:
                 wait = min(wait, _SESSION_WAIT_SECONDS)
             outcome = yield from self._attempt(index, request, after, wait, limit)
+            if time.monotonic() >= end - 0.1 and (yield from self._is_broker_slow(index, request, outcome)):
+                _mark_retry(request)
+                outcome = yield from self._attempt(index, request, after, wait, _SLOW_BROKER_SECONDS)
+                last_attempt_at = 0
             if isinstance(outcome, Success):
                 if fresh is True and FRESH not in outcome.headers:
                     raise Refused(_NOT_FRESH, None, "needs_upgrade")
@@ -144,6 +156,8 @@ class Requester:
                 self.losses.dismiss(after)
                 return outcome
             url = cluster.urls[index]
+            if outcome.time_left is not None and request.hold is None and not request.is_stream:
+                last_attempt_at = time.monotonic() + outcome.time_left - _LAST_ATTEMPT_SECONDS
             if request.hold:
                 # The deadline of a watch starts when its connection fails.
                 request.hold = 0
@@ -190,8 +204,11 @@ class Requester:
             rounds, within_round = divmod(count, len(cluster.urls))
             if request.is_urgent and outcome.code == "busy" and rounds:
                 break
+            pause = 0 if within_round else min(backoff(rounds).seconds, max(end - time.monotonic(), 0))
+            if time.monotonic() + pause > last_attempt_at:
+                break
             if not within_round:
-                yield Sleep(min(backoff(rounds).seconds, max(end - time.monotonic(), 0)))
+                yield Sleep(pause)
             # One frozen replica can use up the deadline of a stream or long poll, so try every URL
             # at least once.
             owes_turns = (request.is_stream or request.hold is not None or poll_seconds is not None) and not rounds
@@ -200,6 +217,17 @@ class Requester:
         # `not_yet` is also the response to `until` and to `observed`.
         is_ahead = finding is Finding.MISSING or (finding is Finding.UNKNOWN and poll_seconds is None)
         raise _error(request, failures, bool(after), is_ahead)
+
+    def _is_broker_slow(self, index: int, request: Request, outcome: Success | Failure) -> Plan[bool]:
+        """Returns whether an urgent request has timed out at a replica that is running.
+
+        That replica responds as soon as the broker does, or turns out to be down.
+        """
+        waits_for_broker = request.is_urgent and (request.outage or request.headers.get(FRESH) == "best-effort")
+        may_repeat = self.cluster.awaits_slow_broker and (not request.in_doubt or _KEY in request.headers)
+        if not (isinstance(outcome, Failure) and outcome.is_timeout and waits_for_broker and may_repeat):
+            return False
+        return (yield from self.cluster.is_running(index))
 
     def _attempt(self, index: int, request: Request, after: str, wait: int, limit: float) -> Plan[Success | Failure]:
         if request.is_stream and after:
@@ -244,7 +272,9 @@ def _mark_retry(request: Request) -> None:
 
 def _waiting(request: Request, after: str, wait: int) -> dict[str, str]:
     confirm = request.confirm and f"confirm={request.confirm}"
-    prefer = ", ".join(filter(None, [request.headers.get("prefer"), confirm, f"wait={wait}" if wait else None]))
+    outage = request.outage and f"outage={request.outage}"
+    preferences = [request.headers.get("prefer"), confirm, outage, f"wait={wait}" if wait else None]
+    prefer = ", ".join(filter(None, preferences))
     headers = {"prefer": prefer} if prefer else {}
     if after:
         headers["dayfly-after"] = after
@@ -275,6 +305,8 @@ def _error(request: Request, failures: dict[str, Failure], has_session: bool, is
     details = "; ".join(f"{url}: {failure.message}" for url, failure in failures.items())
     # A rejection does not rule out that an earlier attempt without a response was applied.
     if request.in_doubt:
+        # What a rejected retry says about itself is not true of the call.
+        details = re.sub("(;|, so) nothing was applied", "", details)
         return _unknown(request, details, chief.status, chief.code)
     if not chief.is_transient:
         hint = "; client.session.reset() clears a bad session" if has_session and chief.code == "bad_context" else ""

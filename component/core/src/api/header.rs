@@ -42,6 +42,8 @@ pub enum BrokerNeed {
     Required,
     /// Like `Required`, but the host is disconnected.
     Down,
+    /// Like `Required`, and the host has no evidence of an outage.
+    Up,
     /// The host acknowledges writes without the broker.
     Optional,
 }
@@ -50,6 +52,7 @@ pub enum BrokerNeed {
 pub fn broker_need(headers: &Headers) -> BrokerNeed {
     match all(headers, "dayfly-broker").last() {
         Some("down") => BrokerNeed::Down,
+        Some("up") => BrokerNeed::Up,
         Some("optional") => BrokerNeed::Optional,
         _ => BrokerNeed::Required,
     }

@@ -454,7 +454,7 @@ mod tests {
                 inherited: 46,
             },
             views: crate::views::ViewsStatus::default(),
-            triggers: crate::api::TriggersView { waiting: 50, due: 51, fired: 52, failed: 53 },
+            triggers: crate::api::TriggersView { waiting: 50, due: 51, unchecked: 57, fired: 52, failed: 53 },
             leases: crate::api::LeasesView { open: 54, granted: 55, refused: 56 },
             sent: TrafficView { frames: 21, bytes: 22 },
             received: TrafficView { frames: 23, bytes: 24 },
@@ -479,7 +479,7 @@ mod tests {
                 "combining": {"active": true, "shares": 25, "sent": 26},
                 "log": {"bound_bytes": 27, "new_bytes": 28, "snapshot": 29, "written": 30, "replaying": false, "checking": true},
                 "views": {"count": 0, "bytes": 0, "filling": 0}, "leases": {"open": 54, "granted": 55, "refused": 56},
-                "triggers": {"waiting": 50, "due": 51, "fired": 52, "failed": 53},
+                "triggers": {"waiting": 50, "due": 51, "unchecked": 57, "fired": 52, "failed": 53},
                 "sent": {"frames": 21, "bytes": 22}, "received": {"frames": 23, "bytes": 24},
                 "clocks_off": [{"name": "m", "ahead_ms": -32}],
             })

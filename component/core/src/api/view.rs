@@ -128,6 +128,7 @@ pub struct FoldingView<'a> {
 pub struct TriggersView {
     pub waiting: usize,
     pub due: usize,
+    pub unchecked: usize,
     pub fired: u64,
     pub failed: u64,
 }

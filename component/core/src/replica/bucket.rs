@@ -12,9 +12,8 @@ use super::node::writes::REMOVALS_MAX;
 use super::sealing::KeyState;
 use crate::effect::Effects;
 use crate::ids::dot::Dot;
-use crate::member::MemberRecord;
 use crate::store::DotRange;
-use crate::time::Turn;
+use crate::time::{Timestamp, Turn};
 use crate::wire::frame::Frame;
 use crate::wire::writes::EncodedWrites;
 
@@ -54,6 +53,7 @@ impl Replica {
         frames.iter().try_for_each(|frame| self.merge_frame(frame, turn))?;
         if end.is_some() {
             self.node.bucket = end;
+            self.node.outage.note_read(turn.now);
             self.node.repair.set_partial(false);
             self.node.repair.end_replay();
             self.node.subtract_deleted(turn);
@@ -61,6 +61,26 @@ impl Replica {
             self.corrections.make(&mut self.node, &mut self.idempotency, turn.now, turn);
         }
         Ok(self.effects(turn))
+    }
+
+    /// Discards the state with all unconfirmed writes, which the log must never get.
+    pub fn discard(&mut self, turn: &mut Turn<'_>) -> Effects {
+        self.begin(turn);
+        self.discard_state(turn);
+        self.effects(turn)
+    }
+
+    pub(super) fn discard_state(&mut self, turn: &mut Turn<'_>) {
+        self.calls.has_restarted = true;
+        self.node.broadcast.frames.clear();
+        self.restart(turn);
+        self.claims.forget_spends();
+        (self.unsent, self.corrections, self.folding.lost_writes) = Default::default();
+    }
+
+    /// Returns whether a trigger cannot be checked until the log has been read again.
+    pub(super) fn trigger_awaits_log(&self, now: Timestamp) -> bool {
+        self.triggers.conditions().has_unchecked() && self.node.is_behind_bucket(now)
     }
 
     fn merge_part(&mut self, part: &[u8], turn: &Turn<'_>) -> Result<(), String> {
@@ -74,15 +94,18 @@ impl Replica {
         let plain = self.sealing.unseal_stored(&mut self.node, body, &[SealDestination::Everyone]);
         let plain = plain.ok_or_else(|| self.unsealing_error())?;
         let node = &mut self.node;
-        let is_own = |it: &MemberRecord| it.name == node.name && it.incarnation == node.incarnation;
-        let (frame, writes) = Frame::open_unless(&plain, &node.config.cluster, is_own).map_err(|_| UNREADABLE)?;
+        let (frame, writes) = Frame::open(&plain, &node.config.cluster).map_err(|_| UNREADABLE)?;
         node.counts.received.frames += 1;
         node.counts.received.bytes += body.len() as u64;
         if frame.sender.name != node.name {
             node.members.observe(&frame.sender, turn.now);
             node.members.record_frame(&frame.sender.name, true, None, turn.now);
         }
-        node.join_broadcast(writes, turn);
+        if node.has_record(&frame.sender) {
+            node.join_namesake(writes, turn)
+        } else {
+            node.join_broadcast(writes, turn)
+        }
         Ok(())
     }
 

@@ -171,6 +171,9 @@ impl Replica {
         if self.node.inbox_check.is_pending() {
             self.node.check_inbox(turn);
         }
+        if self.trigger_awaits_log(turn.now) {
+            self.node.refresh_from_bucket(0, turn.now);
+        }
         if self.triggers.conditions().has_work() {
             self.triggers.request_due_triggers(&mut self.node, &self.views, &self.corrections, false, turn);
         }
@@ -199,7 +202,7 @@ impl Replica {
     }
 
     fn needs_barrier(&self) -> bool {
-        self.needs_inbox_check() || !self.triggers.is_idle()
+        self.needs_inbox_check() || !self.triggers.is_idle() || self.triggers.conditions().has_unchecked()
     }
 
     /// Returns when `deadline` is due, or `None` if it is not scheduled.

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use super::node::Node;
 use super::node::barrier::{Barrier, BarrierMark, PROBE_MS};
 use super::node::inbox_check::{combiner_probe, combiner_response};
-use crate::api::Freshness;
+use crate::api::{BrokerNeed, Freshness};
 use crate::effect::Route;
 use crate::error::RequestError;
 use crate::time::{Timestamp, Turn};
@@ -20,15 +20,25 @@ use crate::wire::frame::FrameBody;
 
 /// How long a round may take. It allows for one lost probe.
 const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
-/// Once a round has taken this long, best-effort reads are served from the local copy.
+/// How long best-effort reads wait for peers, or for a broker whose state the host does not report.
 const BEST_EFFORT_MS: u64 = 750;
 const ROUNDS_MAX: usize = 1_024;
 
 struct Round {
     began: Timestamp,
     inbox: BarrierMark,
+    /// How long the probe of the inbox took, once it has returned.
+    inbox_ms: Option<u64>,
     /// Set once the inbox has been read, if a peer may have used the combiner.
     combiner: Option<BarrierMark>,
+}
+
+impl Round {
+    /// Returns whether the round is late for another reason than a slow broker.
+    fn is_stuck(&self, now: Timestamp) -> bool {
+        // The later steps take up to three more trips through the broker.
+        self.inbox_ms.is_some_and(|ms| now.since_ms(self.began) >= BEST_EFFORT_MS + 4 * ms)
+    }
 }
 
 #[derive(Default)]
@@ -38,6 +48,8 @@ pub struct FreshReads {
     last_id: u64,
     /// The id of the latest finished round, which finishes the earlier ones too.
     finished: u64,
+    /// The id of the latest round that failed because writes are missing.
+    abandoned: u64,
     combiner: Barrier,
     /// When a share or a frame of the combiner last arrived.
     combined_at: Option<Timestamp>,
@@ -78,25 +90,32 @@ impl FreshReads {
     pub fn admit(
         &mut self,
         node: &mut Node,
-        freshness: Freshness,
+        (freshness, broker): (Freshness, BrokerNeed),
         round: Option<u64>,
         now: Timestamp,
     ) -> Result<bool, RequestError> {
-        let give_up = || if freshness == Freshness::BestEffort { Ok(false) } else { Err(RequestError::NotFresh) };
         // In an overlay, an acknowledged write may still be several hops away.
         if node.overlay.is_some() {
-            return give_up();
+            return if freshness == Freshness::BestEffort { Ok(false) } else { Err(RequestError::NotFresh) };
         }
         let id = round.unwrap_or_else(|| self.join_round(node, now));
         if id <= self.finished {
             return Ok(true);
         }
-        let is_slow = self.rounds.values().next().is_some_and(|it| now.since_ms(it.began) >= BEST_EFFORT_MS);
-        let is_outage = is_slow || node.outage.is_active();
-        if !self.rounds.contains_key(&id) || (is_outage && freshness == Freshness::BestEffort) {
-            return give_up();
+        let oldest = self.rounds.values().next();
+        let is_outage = match broker {
+            BrokerNeed::Up => id <= self.abandoned || oldest.is_some_and(|it| it.is_stuck(now)),
+            BrokerNeed::Down => true,
+            BrokerNeed::Required | BrokerNeed::Optional => {
+                node.outage.is_active() || oldest.is_none_or(|it| now.since_ms(it.began) >= BEST_EFFORT_MS)
+            }
+        };
+        match (freshness, self.rounds.contains_key(&id)) {
+            (Freshness::BestEffort, _) if is_outage => Ok(false),
+            (_, true) => Err(RequestError::LeasePending(id)),
+            (Freshness::BestEffort, false) => Err(RequestError::SlowBroker),
+            (Freshness::Required, false) => Err(RequestError::NotFresh),
         }
-        Err(RequestError::LeasePending(id))
     }
 
     fn join_round(&mut self, node: &mut Node, now: Timestamp) -> u64 {
@@ -105,7 +124,7 @@ impl FreshReads {
         if self.rounds.get(&self.last_id).is_none_or(|last| last.inbox != inbox) {
             self.last_id += 1;
             if self.rounds.len() < ROUNDS_MAX {
-                self.rounds.insert(self.last_id, Round { began: now, inbox, combiner: None });
+                self.rounds.insert(self.last_id, Round { began: now, inbox, inbox_ms: None, combiner: None });
             }
         }
         self.last_id
@@ -126,6 +145,7 @@ impl FreshReads {
         let has_missed_nothing = node.can_decide() && node.inbox_check.is_verified();
         let mut passed = None;
         for (id, round) in self.rounds.iter_mut().take_while(|(_, it)| node.barrier.has_passed(it.inbox)) {
+            round.inbox_ms.get_or_insert(turn.now.since_ms(round.began));
             if may_combine && node.bucket.is_none() && round.combiner.is_none() {
                 round.combiner = Some(self.combiner.mark());
             }
@@ -150,6 +170,8 @@ impl FreshReads {
             self.finished = id;
         } else if node.repair.has_divergent_peer() || !node.repair.is_idle() {
             return node.repair.expedite(now);
+        } else {
+            self.abandoned = id;
         }
         self.rounds.retain(|other, _| *other > id);
     }

@@ -20,8 +20,8 @@ impl Replica {
         let frame = if body.len() > self.node.frame_max_bytes() + HEADER_MAX_BYTES {
             Err(FrameDecodeError::Codec(CodecError::TrailingBytes))
         } else {
-            Frame::open_unless(body, &self.node.config.cluster, |sender| {
-                is_from_inbox && sender.name == self.node.name && sender.incarnation == self.node.incarnation
+            Frame::open_unless(body, &self.node.config.cluster, |sender, root| {
+                is_from_inbox && self.node.is_echo(sender, root)
             })
         };
         match frame {
@@ -103,6 +103,8 @@ impl Replica {
             if freshness == DigestFreshness::Current {
                 compare::with_peer(&mut self.node, from, turn);
             }
+        } else {
+            self.node.join_namesake(writes, turn);
         }
     }
 
@@ -112,6 +114,8 @@ impl Replica {
         self.node.log.grow(from.bytes);
         if self.node.observe_sender(from, DigestFreshness::Stale, turn) {
             self.node.join_broadcast(writes, turn);
+        } else {
+            self.node.join_namesake(writes, turn);
         }
     }
 
@@ -160,6 +164,9 @@ impl Replica {
             self.node.join_broadcast(writes, turn);
             self.anti_entropy.join_packed(&mut self.node, packed);
             compare::with_combiner(&mut self.node, from, turn);
+        } else if !self.node.is_echo(from.record, from.root) {
+            self.node.join_namesake(writes, turn);
+            self.anti_entropy.join_packed(&mut self.node, packed);
         }
     }
 

@@ -5,9 +5,15 @@
 //! broadcasts its lease, which is in every inbox once the broker confirms it. The replica then
 //! reads its own inbox to the end to find competing leases. Conflicts are resolved as in Lamport's
 //! one-bit algorithm: later leases back off, and earlier ones wait for them to be released.
+//!
+//! With a bucket, a function may freeze before it commits a release. Its leases are therefore
+//! revocable, as `spends` explains.
+
+mod spends;
 
 use std::collections::BTreeMap;
 
+use self::spends::{Spend, UnconfirmedSpends};
 use super::corrections::Corrections;
 use super::idempotency::HELD;
 use super::node::Node;
@@ -32,6 +38,8 @@ const TIMEOUT_MS: u64 = 5_000;
 /// counts as abandoned. Hosts normally retry at once. A new request for the same amounts may take
 /// over an abandoned reservation.
 const ABANDONED_MS: u64 = 900;
+/// How long a waiting request relies on one read of a bucket, which sends no changes by itself.
+const POLL_MS: u64 = 200;
 const CLAIMS_MAX: usize = 1_000;
 
 #[derive(Debug, Default)]
@@ -42,6 +50,9 @@ pub struct LeaseClaims {
     /// Dots that may belong to bounded-counter reservations from before this replica reset itself.
     /// Peers may still consider those reservations held.
     orphans: DotSet,
+    /// Whether the current request takes revocable leases. Its response must wait for the bucket.
+    pub is_revocable: bool,
+    spends: UnconfirmedSpends,
 }
 
 #[derive(Debug)]
@@ -50,6 +61,8 @@ struct LeaseClaim {
     /// The dots of the entries that reserve the amounts in `needs`, one for each. Empty until those
     /// entries are written.
     leases: Vec<Dot>,
+    /// When the leases expire, if they are revocable.
+    revocable_at: Option<Timestamp>,
     stage: LeaseClaimStage,
     began: Timestamp,
     requested_at: Timestamp,
@@ -111,6 +124,7 @@ impl LeaseClaims {
         // one copy. Wait for such writes before trusting the counter's value.
         let can_decide = node.can_decide() && corrections.is_idle();
         if can_decide {
+            self.revoke_expired(node, &needs, turn);
             let is_own = |lease| self.open.values().any(|claim| claim.leases.contains(&lease));
             rights::check(&node.store, &needs, turn.now, is_own)?;
         }
@@ -120,7 +134,7 @@ impl LeaseClaims {
         };
         let claim = self.open.get_mut(&number).filter(|claim| claim.needs == needs).ok_or(RequestError::NoRights)?;
         claim.requested_at = turn.now;
-        let (stage, leases) = (claim.stage, claim.leases.clone());
+        let (stage, leases, revocable_at) = (claim.stage, claim.leases.clone(), claim.revocable_at);
         match stage {
             LeaseClaimStage::Waiting
                 if can_decide && !node.outage.is_active() && rights::are_free(&node.store, &needs) =>
@@ -133,15 +147,39 @@ impl LeaseClaims {
                 if rights::are_covered(&node.store, &needs) {
                     rights::attach(operations, &leases);
                     node.counts.leases_granted += 1;
+                    revocable_at
+                        .into_iter()
+                        .for_each(|until| self.spends.add(Spend { needs: needs.clone(), lease: leases[0], until }));
                     return Ok(());
                 }
                 if rights::must_release(&node.store, &needs, &leases, turn.now) {
                     self.release(node, number, turn);
                 }
+                node.refresh_from_bucket(POLL_MS, turn.now);
             }
-            LeaseClaimStage::Waiting | LeaseClaimStage::Publishing(_) | LeaseClaimStage::Confirmed(_) => {}
+            LeaseClaimStage::Waiting => node.refresh_from_bucket(POLL_MS, turn.now),
+            LeaseClaimStage::Publishing(_) | LeaseClaimStage::Confirmed(_) => {}
         }
         Err(RequestError::LeasePending(number))
+    }
+
+    /// Removes the expired leases of other requests, if `needs` cannot be met otherwise.
+    fn revoke_expired(&self, node: &mut Node, needs: &[Need], turn: &mut Turn<'_>) {
+        if let Some(time) = spends::revocation_time(node).filter(|_| !rights::are_free(&node.store, needs)) {
+            let mut leases = rights::revocable(&node.store, needs, time);
+            leases.retain(|lease| !self.open.values().any(|claim| claim.leases.contains(lease)));
+            drop_leases(node, &leases, turn);
+        }
+    }
+
+    /// Returns whether an unconfirmed decrement must not be stored, because another replica may
+    /// have revoked its lease and used the amount.
+    pub fn has_revoked_spend(&mut self, node: &Node, now: Timestamp) -> bool {
+        self.spends.has_revoked(node, now)
+    }
+
+    pub fn forget_spends(&mut self) {
+        self.spends = UnconfirmedSpends::default();
     }
 
     fn begin_claim(&mut self, node: &Node, needs: &[Need], turn: &mut Turn<'_>) -> Result<u64, RequestError> {
@@ -159,6 +197,7 @@ impl LeaseClaims {
             LeaseClaim {
                 needs: needs.to_vec(),
                 leases: Vec::new(),
+                revocable_at: None,
                 stage: LeaseClaimStage::Waiting,
                 began: now,
                 requested_at: now,
@@ -181,8 +220,10 @@ impl LeaseClaims {
         let until = node.awake_until.min(turn.now.plus_ms(TIMEOUT_MS)).plus_ms(node.config.skew_ms);
         let (writer, bound) = (node.own_writer(turn), node.frame_max_bytes());
         let lease_all = |write: &mut Write<'_>, _| {
-            let leases: Vec<Dot> =
-                needs.iter().map(|need| rights::lease(write, need, until)).collect::<Result<_, _>>()?;
+            let leases: Vec<Dot> = needs
+                .iter()
+                .map(|need| rights::lease(write, need, until, self.is_revocable))
+                .collect::<Result<_, _>>()?;
             if write.wire_bytes() > bound {
                 Err(RequestError::BatchTooLarge(BatchLimit::Frame(bound)))
             } else {
@@ -195,7 +236,10 @@ impl LeaseClaims {
         let body = node.encode(FrameBody::Lease(node.store.extract(&dots)), turn);
         let frame = node.outbox.send_batch(Route::Everyone, body, turn.now);
         let stage = LeaseClaimStage::Publishing(node.publish(frame));
-        self.open.entry(number).and_modify(|claim| (claim.leases, claim.stage) = (leases, stage));
+        let revocable_at = self.is_revocable.then_some(until);
+        self.open
+            .entry(number)
+            .and_modify(|claim| (claim.leases, claim.stage, claim.revocable_at) = (leases, stage, revocable_at));
         Ok(())
     }
 

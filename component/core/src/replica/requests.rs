@@ -2,7 +2,7 @@
 
 use super::{Replica, idempotency, tokens, triggers, views};
 use crate::api::{
-    ApiCall, ApiResponse, CallKind, Freshness, RESPONSE_MAX_BYTES, ReadExtent, ReadOptions, ReadSelection,
+    ApiCall, ApiResponse, BrokerNeed, CallKind, Freshness, RESPONSE_MAX_BYTES, ReadExtent, ReadOptions, ReadSelection,
     explain_missing_key, openapi,
 };
 use crate::effect::{FrameId, Route};
@@ -20,7 +20,7 @@ impl Replica {
         turn: &mut Turn<'_>,
     ) -> Result<(ApiResponse, Option<FrameId>), RequestError> {
         if let Some(freshness) = call.freshness {
-            let is_fresh = self.fresh_reads.admit(&mut self.node, freshness, call.claim, turn.now)?;
+            let is_fresh = self.fresh_reads.admit(&mut self.node, (freshness, call.broker), call.claim, turn.now)?;
             let result = self.handle_call(ApiCall { freshness: None, claim: None, ..call }, turn);
             let mut response = result.map_or_else(|error| ApiResponse::error(&error), |(response, _)| response);
             if response.is_backfilling && freshness == Freshness::Required {
@@ -30,6 +30,7 @@ impl Replica {
             return Ok((response, None));
         }
         let mut claim = call.claim;
+        self.claims.is_revocable = self.node.bucket.is_some() && call.broker != BrokerNeed::Optional;
         let result = self.execute_call(call, &mut claim, turn);
         if let Some(number) =
             claim.filter(|number| !matches!(result, Err(RequestError::LeasePending(held)) if held == *number))

@@ -14,6 +14,8 @@ use crate::wire::formats::Formats;
 impl Replica {
     pub(super) fn status(&self, turn: &Turn<'_>) -> StatusView<'_> {
         let (counts, (waiting, due)) = (&self.node.counts, self.triggers.conditions().counts());
+        // A replica that has only read cannot have made a trigger due.
+        let unchecked = self.node.writer.id.map_or(0, |_| self.triggers.conditions().unchecked_count(&self.views));
         let awake_peers = || self.node.members.awake_peers(&self.node.name, turn.now);
         let peers = |complete| awake_peers().filter(|(_, member)| member.complete == complete).count() as u64;
         StatusView {
@@ -81,7 +83,7 @@ impl Replica {
             },
             folding: self.folding.status(&self.node, turn.now),
             views: self.views.status(),
-            triggers: TriggersView { waiting, due, fired: counts.fired, failed: counts.fire_failed },
+            triggers: TriggersView { waiting, due, unchecked, fired: counts.fired, failed: counts.fire_failed },
             leases: LeasesView {
                 open: self.claims.len(),
                 granted: counts.leases_granted,

@@ -6,7 +6,8 @@ use crate::time::Timestamp;
 use crate::values::catalog::SystemCatalog;
 
 /// A replica's temporary right to decrement a bounded counter. Stored as the JSON array `[amount,
-/// until, taken]`, or as `[amount, until]` before member format 6.
+/// until, taken]`, or as `[amount, until]` before member format 6. A space follows a revocable one,
+/// which earlier versions therefore read as an ordinary lease.
 pub struct CounterLease {
     /// The store entry that holds this lease.
     pub entry: EntryRef,
@@ -17,6 +18,8 @@ pub struct CounterLease {
     /// When the lease was acquired, or `until` if that was not recorded. If the counter has a TTL,
     /// this time identifies the TTL period with which the lease expires.
     pub taken: Timestamp,
+    /// Whether any replica may remove the lease once it has expired.
+    pub is_revocable: bool,
 }
 
 impl Store {
@@ -27,7 +30,9 @@ impl Store {
             |entry| {
                 let numbers: Vec<u64> = serde_json::from_slice(self.payload(entry)).ok()?;
                 let ([amount, until @ taken] | [amount, until, taken]) = numbers[..] else { return None };
-                Some(CounterLease { entry, amount: amount.into(), until: Timestamp(until), taken: Timestamp(taken) })
+                let (until, taken, is_revocable) =
+                    (Timestamp(until), Timestamp(taken), self.payload(entry).ends_with(b" "));
+                Some(CounterLease { entry, amount: amount.into(), until, taken, is_revocable })
             },
         )
     }

@@ -51,6 +51,19 @@ impl WaitingTriggers {
         !self.added.is_empty() || !self.changed.is_empty()
     }
 
+    /// Counts the triggers that await a check, or whose view is behind the store.
+    pub fn unchecked_count(&self, views: &ViewRegistry) -> usize {
+        if !self.has_unchecked() && !views.are_behind() {
+            return 0;
+        }
+        let is_unchecked = |(name, (_, condition)): &(&Rc<str>, &(u64, Condition))| {
+            self.added.contains(*name)
+                || self.changed.contains(&subject(condition))
+                || matches!(condition, Condition::View(view, _) if views.is_behind(view))
+        };
+        self.conditions.iter().filter(is_unchecked).count()
+    }
+
     pub fn insert(&mut self, name: &Rc<str>, id: u64, condition: Condition) {
         let group = self.groups.entry(subject(&condition)).or_default();
         match condition.threshold() {

@@ -37,7 +37,13 @@ fn remaining_rights(store: &Store, name: &str, counts: impl Fn(&CounterLease) ->
 /// Returns the amount of a bounded counter held by expired reservations. It stays unavailable to
 /// other decrements, because the decrements that reserved it may still arrive.
 pub fn locked(store: &Store, name: &str, now: Timestamp) -> i128 {
-    leases(store, name).filter(|lease| lease.until < now).map(|lease| lease.amount).sum()
+    leases(store, name).filter(|lease| lease.until < now && !lease.is_revocable).map(|lease| lease.amount).sum()
+}
+
+/// Returns the revocable leases of the needed counters that expired before `time`.
+pub fn revocable(store: &Store, needs: &[Need], time: Timestamp) -> Vec<Dot> {
+    let all = by_counter(needs).into_keys().flat_map(|name| leases(store, name));
+    all.filter(|lease| lease.is_revocable && lease.until < time).map(|lease| store.dot(lease.entry)).collect()
 }
 
 fn need_of(data_type: DataType, operation: &Operation) -> Option<u64> {
@@ -65,7 +71,7 @@ fn by_counter(needs: &[Need]) -> BTreeMap<&str, i128> {
 /// waiting would be pointless. Reservations for which `is_own` returns true are not subtracted:
 /// they belong to requests pending at this replica, which will use or release them.
 pub fn check(store: &Store, needs: &[Need], now: Timestamp, is_own: impl Fn(Dot) -> bool) -> Result<(), RequestError> {
-    let is_locked = |lease: &CounterLease| lease.until < now && !is_own(store.dot(lease.entry));
+    let is_locked = |lease: &CounterLease| lease.until < now && !lease.is_revocable && !is_own(store.dot(lease.entry));
     for (name, needed) in by_counter(needs) {
         let rest = remaining_rights(store, name, is_locked).max(0);
         if rest < needed {
@@ -105,11 +111,17 @@ pub fn must_release(store: &Store, needs: &[Need], own: &[Dot], now: Timestamp) 
 
 /// Writes a lease, which reserves `amount` of a bounded counter for one decrement, and returns the
 /// lease's dot.
-pub fn lease(write: &mut Write<'_>, (name, amount): &Need, until: Timestamp) -> Result<Dot, RequestError> {
+pub fn lease(
+    write: &mut Write<'_>,
+    (name, amount): &Need,
+    until: Timestamp,
+    is_revocable: bool,
+) -> Result<Dot, RequestError> {
     let dot = Dot { writer: write.writer(), seq: Seq(write.first() + write.created_dots()) };
     let has_generations = write.store().ttl_format == TtlFormat::Generations;
     let taken = if has_generations { format!(",{}", write.store().now().0) } else { String::new() };
-    write.put(&SystemCatalog::Rights.cell(name), format!("[{amount},{}{taken}]", until.0).as_bytes())?;
+    let mark = if is_revocable { " " } else { "" };
+    write.put(&SystemCatalog::Rights.cell(name), format!("[{amount},{}{taken}]{mark}", until.0).as_bytes())?;
     Ok(dot)
 }
 

@@ -274,14 +274,15 @@ impl Frame {
     /// Decodes a frame but leaves its state delta empty, and returns the encoded delta separately
     /// for incremental decoding. An [`OverlayDelta`] is always decoded in full.
     pub fn open<'a>(bytes: &'a [u8], cluster: &str) -> Result<(Self, EncodedWrites<'a>), FrameDecodeError> {
-        Self::open_unless(bytes, cluster, |_| false)
+        Self::open_unless(bytes, cluster, |_, _| false)
     }
 
-    /// Works like [`Self::open`], but skips the writes of a delta whose sender `is_ignored`.
+    /// Works like [`Self::open`], but skips the writes of a delta if its sender and digest
+    /// satisfy `is_ignored`.
     pub fn open_unless<'a>(
         bytes: &'a [u8],
         cluster: &str,
-        is_ignored: impl FnOnce(&MemberRecord) -> bool,
+        is_ignored: impl FnOnce(&MemberRecord, Digest) -> bool,
     ) -> Result<(Self, EncodedWrites<'a>), FrameDecodeError> {
         let mut reader = ByteReader::new(bytes);
         match reader.byte()? {
@@ -316,7 +317,9 @@ impl Frame {
             _ => return Err(CodecError::Malformed("unknown frame kind").into()),
         };
         let writes = match &body {
-            FrameBody::Delta(_) if is_ignored(&sender) => reader.take(reader.len()).map(|_| EncodedWrites::none())?,
+            FrameBody::Delta(_) if is_ignored(&sender, root) => {
+                reader.take(reader.len()).map(|_| EncodedWrites::none())?
+            }
             FrameBody::Delta(_) | FrameBody::Share(_) | FrameBody::Lease(_) | FrameBody::RepairResponse(_) => {
                 EncodedWrites::of_chunk(reader.take(reader.len())?)?
             }

@@ -501,7 +501,7 @@ fn generations() -> Chunk {
 fn lease() -> Chunk {
     let mut store = Store::new();
     let mut write = Write::begin(&mut store, SECOND, usize::MAX);
-    types::rights::lease(&mut write, &("stock".to_owned(), 3), Timestamp(1 << 40)).expect("there is room");
+    types::rights::lease(&mut write, &("stock".to_owned(), 3), Timestamp(1 << 40), false).expect("there is room");
     write.commit();
     whole(&store)
 }

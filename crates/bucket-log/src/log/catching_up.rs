@@ -2,6 +2,7 @@
 //! them only once all have arrived, so that it never serves a part of a snapshot.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use dayfly_driver::BATCH_BYTES_MAX;
 
@@ -12,6 +13,8 @@ use crate::object::{HEAD_KEY, ObjectOutcome, ObjectRequest};
 use crate::opening::{HEAD_FOREIGN, unreadable};
 
 const CONCURRENT_MAX: usize = 8;
+const REPAIR: &str = "if a replica is still running, send it POST /v1/snapshot, which stores its copy; otherwise \
+    restore the object, or use an empty prefix and import a backup";
 
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
@@ -54,19 +57,25 @@ fn replaced(by: &str) -> String {
 
 impl BucketLog {
     /// Handles a head that differs from the known one.
-    pub(super) fn catch_up_to(&mut self, body: &[u8], etag: String, exchange: Exchange) -> Result<(), String> {
+    pub(super) fn catch_up_to(
+        &mut self,
+        body: &[u8],
+        etag: String,
+        exchange: Exchange,
+        now: Duration,
+    ) -> Result<(), String> {
         let head = Head::decode(body).map_err(|reason| unreadable(HEAD_KEY, reason))?;
         if self.identity.is_some_and(|it| it.database != head.database) {
             return Err(HEAD_FOREIGN.to_owned());
         }
         if self.identity.is_some_and(|it| it.version > head.version) {
-            return Err(replaced("an older version"));
+            return self.suspect(replaced("an older version"), now);
         }
         // Compaction deletes an object only after the head has stopped naming it.
         if let Some((key, _)) = self.catch_up.missing.take_if(|(_, id)| *id < exchange.id)
             && head.names(&key)
         {
-            return Err(unreadable(&key, "has been deleted: restore it, or use an empty prefix and import a backup"));
+            return self.suspect(unreadable(&key, &format!("has been deleted: {REPAIR}")), now);
         }
         self.catch_up.fetched.retain(|key, _| head.names(key));
         self.catch_up.target = Some((head, etag, exchange));
@@ -75,7 +84,7 @@ impl BucketLog {
 
     pub(super) fn take_object(&mut self, key: String, outcome: ObjectOutcome) -> Result<(), String> {
         if let ObjectOutcome::Done(_, body) = outcome {
-            let content = format::decode(&body).map_err(|reason| unreadable(&key, reason))?;
+            let content = format::decode(&body).map_err(|reason| unreadable(&key, &format!("{reason}; {REPAIR}")))?;
             self.catch_up.fetched.insert(key, content);
             self.failures = 0;
         } else {
@@ -133,14 +142,13 @@ impl BucketLog {
 #[cfg(test)]
 mod tests {
     use std::iter::from_fn;
-    use std::time::Duration;
 
     use dayfly_driver::Now;
 
     use super::*;
     use crate::head::LogLimits;
-    use crate::log::{ATTEMPTS_MAX, LogIdentity};
-    use crate::object::ObjectReply;
+    use crate::log::LogIdentity;
+    use crate::log::replies::ATTEMPTS_MAX;
 
     #[test]
     fn fetches_that_fail_together_count_as_one_attempt() {
@@ -155,7 +163,7 @@ mod tests {
             for outcome in [ObjectOutcome::Done("1".into(), head.encode()), ObjectOutcome::Failed("reset".into())] {
                 for event in from_fn(|| log.next(now)).collect::<Vec<_>>() {
                     let LogEvent::Request(id, _) = event else { panic!("unexpected {event:?}") };
-                    log.complete(id, ObjectReply { outcome: outcome.clone(), date_ms: None }, now);
+                    log.complete(id, outcome.clone().into(), now);
                 }
             }
             let has_failed = matches!(log.next(now), Some(LogEvent::Failed(_)));

@@ -8,14 +8,17 @@ use dayfly_amqp::BrokerOutcome;
 use dayfly_driver::FrameId;
 
 use super::{BucketLog, LogEvent, Purpose};
+use crate::attempts::SnapshotAttempts;
 use crate::format;
 use crate::head::{Head, LogLimits, Segment, Snapshot};
-use crate::object::{Condition, ObjectOutcome, ObjectRequest};
+use crate::object::{ATTEMPTS_KEY, Condition, ObjectOutcome, ObjectRequest};
 
 /// How long a write's confirm waits for the compaction that it has made due. Some platforms stop
 /// an instance right after its last response.
 const HOLD_MAX: Duration = Duration::from_millis(1_500);
 const DELETES_MAX: usize = 8;
+const UNFINISHED: &str = "snapshots are not finishing, so the log keeps growing: allow a longer timeout, or send \
+    POST /v1/snapshot to a replica that has one";
 
 #[derive(Clone, Copy, Debug)]
 enum NewObject {
@@ -37,6 +40,9 @@ enum CompactionStep {
     #[default]
     Idle,
     SegmentDue,
+    ReadingAttempts,
+    /// Lists the objects, to find an upload that another replica has begun.
+    FindingUpload,
     AwaitingState,
     Uploading(NewObject),
     Uploaded(NewObject),
@@ -53,6 +59,8 @@ pub(super) struct Compaction {
     /// How many of the queued frames the snapshot includes. It must not be adopted without them.
     unstored: usize,
     holds_until: Duration,
+    /// The earlier uploads of the snapshot that is due.
+    attempts: SnapshotAttempts,
 }
 
 impl Compaction {
@@ -105,7 +113,13 @@ impl BucketLog {
         let (body, random) = (format::encode(parts), self.rng.next_u64());
         let (generation, end, chain, bytes) = (head.generation(), head.end(), head.chain, body.len() as u64);
         self.compaction.unstored = self.queue.len();
-        self.upload(NewObject::Snapshot(Snapshot { generation, end, chain, random, bytes }), body);
+        let snapshot = Snapshot { generation, end, chain, random, bytes };
+        if self.compaction.served.is_empty() {
+            self.compaction.attempts.add(snapshot, head, self.queue.is_empty());
+            let record = self.compaction.attempts.encode();
+            self.send(Purpose::Record, ObjectRequest::Put(ATTEMPTS_KEY.to_owned(), record, Condition::Always));
+        }
+        self.upload(NewObject::Snapshot(snapshot), body);
     }
 
     /// Takes the step that the current head calls for.
@@ -119,7 +133,10 @@ impl BucketLog {
             CompactionStep::SegmentDue => self.upload_segment(),
             CompactionStep::Uploaded(object) if head.has_passed(&object.key()) => {
                 match (*object, head.names(&object.key())) {
-                    (NewObject::Segment(_), true) if head.is_snapshot_due(self.limits) => self.ask_for_state(),
+                    (NewObject::Segment(_), true) if head.is_snapshot_due(self.limits) => {
+                        self.compaction.step = CompactionStep::ReadingAttempts;
+                        self.send(Purpose::Compact, ObjectRequest::get(ATTEMPTS_KEY));
+                    }
                     (NewObject::Snapshot(_), true) => {
                         self.compaction.step = CompactionStep::Cleaning(Vec::new());
                         self.send(Purpose::Compact, ObjectRequest::List);
@@ -143,7 +160,7 @@ impl BucketLog {
             }
             _ => {}
         }
-        if !self.has_writes() {
+        if !self.has_writes() && !self.access.is_check_wanted {
             self.contention.give_up();
         }
     }
@@ -154,6 +171,32 @@ impl BucketLog {
         let (body, random) = (format::encode(frames), self.rng.next_u64());
         let (first, end, bytes) = (head.first, head.first + frames.len() as u64, body.len() as u64);
         self.upload(NewObject::Segment(Segment { first, end, random, bytes }), body);
+    }
+
+    fn take_attempts(&mut self, outcome: ObjectOutcome) {
+        self.compaction.attempts = match (outcome, &self.head) {
+            (ObjectOutcome::Done(_, object), Some((head, _))) => SnapshotAttempts::decode(&object, head),
+            _ => SnapshotAttempts::default(),
+        };
+        if self.compaction.attempts.len() == 0 {
+            return self.continue_snapshot(&[]);
+        }
+        self.compaction.step = CompactionStep::FindingUpload;
+        self.send(Purpose::Compact, ObjectRequest::List);
+    }
+
+    /// Adopts a finished upload among the objects with these `keys`, or begins another if it is due.
+    fn continue_snapshot(&mut self, keys: &[String]) {
+        let attempts = &self.compaction.attempts;
+        let is_due = |(head, _): &(Head, String)| head.is_snapshot_due(self.limits) && attempts.is_retry_due(head);
+        if let Some(snapshot) = attempts.finished(keys) {
+            self.compaction.step = CompactionStep::Uploaded(NewObject::Snapshot(snapshot));
+        } else if self.head.as_ref().is_some_and(is_due) {
+            self.events.extend((attempts.len() > 1).then(|| LogEvent::Warning(UNFINISHED.to_owned())));
+            self.ask_for_state();
+        } else {
+            self.end_compaction(BrokerOutcome::Confirmed);
+        }
     }
 
     fn ask_for_state(&mut self) {
@@ -167,8 +210,11 @@ impl BucketLog {
         self.send(Purpose::Compact, ObjectRequest::Put(object.key(), body, Condition::Always));
     }
 
-    pub(super) fn continue_compaction(&mut self, outcome: ObjectOutcome, now: Duration) {
+    pub(super) fn continue_compaction(&mut self, outcome: ObjectOutcome, retry_after: Duration, now: Duration) {
         match (&mut self.compaction.step, outcome) {
+            (CompactionStep::ReadingAttempts, outcome) => self.take_attempts(outcome),
+            (CompactionStep::FindingUpload, ObjectOutcome::Listed(keys)) => self.continue_snapshot(&keys),
+            (CompactionStep::FindingUpload, _) => self.continue_snapshot(&[]),
             (CompactionStep::Uploading(object), ObjectOutcome::Done(..)) => {
                 self.compaction.step = CompactionStep::Uploaded(*object);
             }
@@ -176,7 +222,7 @@ impl BucketLog {
                 self.warn("cannot upload a segment or snapshot", &outcome);
                 self.end_compaction(BrokerOutcome::Failed);
                 if self.is_head_full() {
-                    self.retry(outcome, now);
+                    self.retry(outcome, retry_after, now);
                 }
             }
             (CompactionStep::Cleaning(garbage), ObjectOutcome::Listed(keys)) => {
@@ -189,7 +235,9 @@ impl BucketLog {
     }
 
     fn warn(&mut self, what: &str, outcome: &ObjectOutcome) {
-        if let ObjectOutcome::Failed(reason) | ObjectOutcome::Rejected(reason) = outcome {
+        if let ObjectOutcome::Failed(reason) | ObjectOutcome::Rejected(reason) | ObjectOutcome::Throttled(reason) =
+            outcome
+        {
             self.events.push_back(LogEvent::Warning(format!("{what}: {reason}")));
         }
     }
@@ -204,8 +252,13 @@ impl BucketLog {
     pub(super) fn pause_compaction(&mut self) {
         self.compaction.requested.clear();
         if self.compaction.unstored > 0 || self.failures > 0 {
-            self.compaction = Compaction::default();
-            self.pending.retain(|_, purpose| !matches!(purpose, Purpose::Compact));
+            self.abandon_compaction();
         }
+    }
+
+    pub(super) fn abandon_compaction(&mut self) {
+        let Compaction { requested, served, .. } = std::mem::take(&mut self.compaction);
+        self.settled.extend(requested.into_iter().chain(served).map(|id| (id, BrokerOutcome::Failed)));
+        self.pending.retain(|_, purpose| !matches!(purpose, Purpose::Compact));
     }
 }

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use super::sigv4::KeyPair;
+
 /// An AWS access key, with an optional session token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
@@ -25,6 +27,12 @@ impl Credentials {
     /// Returns dummy credentials for emulators, which do not verify signatures.
     pub fn for_emulator() -> Self {
         Self { access_key_id: "emulator".to_owned(), secret_access_key: "emulator".to_owned(), session_token: None }
+    }
+
+    /// Borrows the credentials for signing.
+    pub fn key_pair(&self) -> KeyPair<'_> {
+        let Self { access_key_id, secret_access_key, session_token } = self;
+        KeyPair { access_key_id, secret_access_key, session_token: session_token.as_deref() }
     }
 
     /// Looks up a key pair in the same order as the AWS tools.

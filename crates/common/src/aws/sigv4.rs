@@ -2,6 +2,8 @@
 //!
 //! Follows "Signature Version 4 signing process" in the AWS general reference.
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use hmac::{Hmac, Mac};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode, utf8_percent_encode};
 use sha2::digest::Output;
@@ -44,7 +46,8 @@ pub struct SignableRequest<'a> {
 }
 
 /// Returns the headers that sign a request: `x-amz-date`, `authorization` and, for temporary
-/// credentials, `x-amz-security-token`. S3 also gets `x-amz-content-sha256`.
+/// credentials, `x-amz-security-token`. S3 also gets `x-amz-content-sha256`, and for an upload
+/// `content-md5`, which Object Lock requires.
 pub fn sign(request: SignableRequest<'_>, credentials: KeyPair<'_>) -> Vec<(&'static str, String)> {
     let stamp = stamp(request.now_s);
     let date = &stamp[..8];
@@ -54,6 +57,9 @@ pub fn sign(request: SignableRequest<'_>, credentials: KeyPair<'_>) -> Vec<(&'st
     }
     let (is_s3, body_hash) = (request.service == "s3", format!("{:x}", Sha256::digest(request.body)));
     headers.extend(is_s3.then(|| ("x-amz-content-sha256", body_hash.clone())));
+    if is_s3 && request.method == "PUT" {
+        headers.push(("content-md5", BASE64_STANDARD.encode(<md5::Md5 as md5::Digest>::digest(request.body))));
+    }
     headers.sort();
     let names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
     let lines: String = headers.iter().map(|(name, value)| format!("{name}:{}\n", value.trim())).collect();

@@ -1,4 +1,4 @@
-//! The confirmation that a caller chooses for one write, with `prefer: confirm=LEVEL`.
+//! The confirmation that a caller chooses for one write, with the preferences `confirm` and `outage`.
 
 use super::{HostError, preference};
 
@@ -12,8 +12,19 @@ pub enum BrokerWait {
     Never,
     /// Briefly. The write succeeds without the confirm too.
     Briefly,
+    /// Until the confirm arrives. Only in an outage does the write succeed without it.
+    AcceptingOutage,
     /// Until the confirm arrives. The write fails without it.
     Fully,
+    /// The same, but the write fails as soon as an outage is known.
+    FailingInOutage,
+}
+
+impl BrokerWait {
+    /// Returns whether a write that the broker has not confirmed succeeds.
+    pub fn succeeds_unconfirmed(self, has_outage: bool) -> bool {
+        self <= Self::Briefly || (self == Self::AcceptingOutage && has_outage)
+    }
 }
 
 /// What a response waits for.
@@ -51,10 +62,20 @@ impl ConfirmRules {
     /// # Errors
     /// Fails if the requested level is unknown, forbidden or not available.
     pub fn for_write(&self, headers: &[(String, String)]) -> Result<Confirmation, HostError> {
-        let mut preferences = headers.iter().filter(|(name, _)| name.eq_ignore_ascii_case("prefer"));
-        let Some(level) = preferences.find_map(|(_, value)| preference(value, "confirm")) else {
-            return Ok(self.default);
+        let preferred = |name| {
+            let mut preferences = headers.iter().filter(|(header, _)| header.eq_ignore_ascii_case("prefer"));
+            preferences.find_map(|(_, value)| preference(value, name))
         };
+        let chosen = preferred("confirm").map_or(Ok(self.default), |level| self.of_level(level))?;
+        let broker = match (chosen.broker, preferred("outage")) {
+            (BrokerWait::Briefly, Some("accept")) => BrokerWait::AcceptingOutage,
+            (BrokerWait::Fully, Some("fail")) => BrokerWait::FailingInOutage,
+            (broker, _) => broker,
+        };
+        Ok(Confirmation { broker, ..chosen })
+    }
+
+    fn of_level(&self, level: &str) -> Result<Confirmation, HostError> {
         let reject = |status, code, reason: &str| {
             Err(HostError::new(status, code, format!("the preference `confirm` {reason}; nothing was applied")))
         };
@@ -107,6 +128,11 @@ mod tests {
             (plain, "wait=5, Confirm = \"local\"", Ok((BrokerWait::Never, false))),
             (plain, "confirm=best-effort", Ok((BrokerWait::Briefly, false))),
             (local, "confirm=best-effort", Ok((BrokerWait::Never, false))),
+            (plain, "confirm=best-effort, outage=accept", Ok((BrokerWait::AcceptingOutage, false))),
+            (plain, "outage=accept", Ok((BrokerWait::Fully, false))),
+            (plain, "outage=fail", Ok((BrokerWait::FailingInOutage, false))),
+            (local, "confirm=best-effort, outage=accept", Ok((BrokerWait::Never, false))),
+            (strict, "confirm=best-effort, outage=accept", Err((403, "confirm_forbidden"))),
             (plain, "confirm=stored", Err((409, "no_storage"))),
             (ConfirmRules { is_bucket_only: true, ..plain }, "confirm=stored", Ok((BrokerWait::Fully, false))),
             (plain, "confirm=never", Err((400, "bad_request"))),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{NATIVE, SPIN, Setting, SettingError, SettingOrigin, SettingValues, table};
+use super::{NATIVE, SPIN, Setting, SettingError, SettingOrigin, SettingValues, StoreSettings, table};
 
 /// The settings that have no meaning in such a cluster, each group with the reason.
 static MEANINGLESS: [(&[&Setting], &str); 3] = [
@@ -24,6 +24,8 @@ pub struct BucketOnlySettings {
     pub url: String,
     /// The staleness bound of reads, if one is configured.
     pub max_staleness: Option<Duration>,
+    /// How to reach the bucket.
+    pub store: StoreSettings,
 }
 
 impl BucketOnlySettings {
@@ -55,7 +57,8 @@ impl BucketOnlySettings {
             let reason = format!("cannot be `stored` if {broker} is a bucket; `broker` waits for the bucket");
             return Err(values.reject(&table::CONFIRM, &reason));
         }
-        Ok(Some(Self { url: url.to_owned(), max_staleness: values.number_given(bound).map(Duration::from_millis) }))
+        let max_staleness = values.number_given(bound).map(Duration::from_millis);
+        Ok(Some(Self { url: url.to_owned(), max_staleness, store: StoreSettings::new(values)? }))
     }
 }
 

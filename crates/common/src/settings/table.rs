@@ -292,7 +292,7 @@ settings! {
              directory belongs to one process. `dayfly up` uses a subdirectory per replica, and \
              new replicas adopt the subdirectories of stopped ones. Unreadable files are logged \
              and kept. A bucket is shared by all replicas: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX \
-             or az://CONTAINER/PREFIX. Lambda supports only S3, in the function's region. \
+             or az://CONTAINER/PREFIX. Lambda supports only S3. \
              An embedded replica supports only a directory, in a format of its own";
         SAVE_SECONDS: "save-seconds", "SECONDS" [up node lambda embedded]
             Seconds(0.0, 86_400.0), Is("10");
@@ -303,6 +303,32 @@ settings! {
             "Remain a cluster member after shutdown. Within the `retention` period, the replica \
              can restart under the same `name` and read the messages queued for it. If `data` is \
              not set, the restarted replica copies the database from its peers";
+    }
+
+    "Object store" {
+        BUCKET_REGION: "bucket-region", "NAME" [up node doctor lambda spin embedded]
+            Text(64), Described("AWS_REGION, AWS_DEFAULT_REGION or us-east-1");
+            on SPIN: Text(64), Is("us-east-1");
+            "The region of an S3 bucket in `broker` or `data`";
+        BUCKET_ENDPOINT: "bucket-endpoint", "URL" [up node doctor lambda spin embedded]
+            Text(usize::MAX), Described("AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL or Amazon S3");
+            on SPIN: Text(usize::MAX), Is("https://nowhere.invalid");
+            "The endpoint of an S3-compatible store, such as https://s3.eu-west-1.amazonaws.com. Spin \
+             requires it if `broker` is a bucket";
+        BUCKET_ADDRESSING: "bucket-addressing", "STYLE" [up node doctor lambda spin embedded]
+            Choice(&["path", "virtual"]), Described("path with an endpoint or a dot in the bucket's name, otherwise virtual");
+            "Where a request names the bucket: in the `path`, or as the first label of a `virtual` \
+             host. That label is added unless the endpoint has it, which it must on Spin";
+        BUCKET_ACCESS_KEY_ID: "bucket-access-key-id", "ID" [up node doctor lambda spin embedded]
+            Text(usize::MAX), Described("the AWS credentials");
+            "The access key ID for an S3 bucket in `broker` or `data`";
+        BUCKET_SECRET_ACCESS_KEY: "bucket-secret-access-key", "KEY" [up node doctor lambda spin embedded]
+            Secret, Described("none");
+            "The secret access key for `bucket-access-key-id`. Prefer the environment variable or the \
+             settings file, since flags are visible in the process list";
+        BUCKET_SESSION_TOKEN: "bucket-session-token", "TOKEN" [up node doctor lambda spin embedded]
+            Secret, Described("none");
+            "The session token, if `bucket-access-key-id` is temporary";
     }
 
     "Logging" {
@@ -388,16 +414,10 @@ settings! {
             "The host to which Spin allows triggers to send HTTP requests: HOST, HOST:PORT, \
              `*.example.com` or `*:*`. The host must also be allowed by `trigger-hosts`. For \
              several hosts, extend allowed_outbound_hosts in spin.toml";
-        BUCKET_ENDPOINT: "bucket-endpoint", "URL" [spin]
-            Text(usize::MAX), Is("https://nowhere.invalid");
-            "The S3 endpoint, such as https://s3.eu-west-1.amazonaws.com. Required if `broker` is a \
-             bucket";
-        BUCKET_REGION: "bucket-region", "NAME" [spin]
-            Text(64), Is("us-east-1");
-            "The region of the bucket in `broker`";
         AWS_ACCESS_KEY_ID: "aws-access-key-id", "ID" [spin]
             Text(usize::MAX), Described("none");
-            "The AWS access key ID for a bucket, and for triggers that invoke Lambda functions";
+            "The AWS access key ID for triggers that invoke Lambda functions, and for a bucket without \
+             `bucket-access-key-id`";
         AWS_SECRET_ACCESS_KEY: "aws-secret-access-key", "KEY" [spin]
             Secret, Described("none");
             "The secret access key for `aws-access-key-id`";

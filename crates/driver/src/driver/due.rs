@@ -21,14 +21,14 @@ impl<H: Host> Driver<H> {
             DriverPhase::Frozen | DriverPhase::Gone => None,
             DriverPhase::Waking { timeout, .. } => earliest([Some(*timeout), retry]),
             DriverPhase::Draining(drain) => {
-                earliest([drain.deadline(), retry, self.tick_at(now), self.responses.next()])
+                earliest([drain.deadline(), retry, self.tick_at(now), self.responses_due(now)])
             }
             DriverPhase::Awake if self.reload_deadline.is_some() => earliest([self.reload_deadline, retry]),
             DriverPhase::Awake => earliest([
                 self.catch_up.as_ref().map(|catch_up| self.caught_up_at(catch_up)),
                 retry,
                 self.tick_at(now),
-                self.responses.next(),
+                self.responses_due(now),
                 self.parked.next().map(|at| at.max(now.steady)),
                 self.group_commit.expects_until(now.steady).filter(|_| self.policy.prompt && self.responses.len() > 0),
                 self.saves.next().filter(|_| self.handover.is_none()),

@@ -1,4 +1,4 @@
-//! Keeps a replica that is about to leave running while peers bootstrap from it.
+//! Keeps a replica that is about to leave running while peers bootstrap from it, or triggers fire.
 //!
 //! The replica first sends a heartbeat. Once the broker has confirmed it, the inbox has delivered
 //! the announcement of every peer that started earlier.
@@ -46,6 +46,7 @@ pub(super) struct Handover {
     /// When the handover began, or last served a request.
     progress_at: Duration,
     peers: Option<PeerStatus>,
+    has_due_triggers: bool,
     is_heartbeat_confirmed: bool,
     /// Whether `peers` is up to date for the current turn.
     pub(super) is_counted: bool,
@@ -64,6 +65,7 @@ impl<H: Host> Driver<H> {
             until: now.steady + timeout,
             progress_at: now.steady,
             peers: None,
+            has_due_triggers: false,
             is_heartbeat_confirmed: false,
             is_counted: false,
         });
@@ -78,6 +80,16 @@ impl<H: Host> Driver<H> {
         }
     }
 
+    /// Reports whether triggers are due, which a replica fires before it leaves. Call this with
+    /// [`Driver::peers`].
+    pub fn due_triggers(&mut self, has_due_triggers: bool) {
+        self.handover.iter_mut().for_each(|handover| handover.has_due_triggers = has_due_triggers);
+    }
+
+    fn is_firing(&self) -> bool {
+        !self.is_quiet && self.handover.as_ref().is_some_and(|handover| handover.has_due_triggers)
+    }
+
     /// Returns how many peers were still bootstrapping when this replica left, if neither another
     /// running replica nor the broker log had the whole database.
     pub fn stranded_peers(&self) -> u64 {
@@ -89,23 +101,24 @@ impl<H: Host> Driver<H> {
     pub(super) fn handover_deadline(&self) -> Option<Duration> {
         let Handover { until, progress_at, peers, .. } = self.handover.as_ref()?;
         let is_only_source = peers.is_some_and(|it| it.dependent() > 0);
-        Some(if is_only_source { *until } else { (*progress_at + self.policy.settle).min(*until) })
+        Some(if is_only_source || self.is_firing() { *until } else { (*progress_at + self.policy.settle).min(*until) })
     }
 
     /// Begins to leave if the handover is over, and returns whether it is.
     pub(super) fn finish_handover(&mut self, now: Now) -> bool {
         let is_settled = self.extend_until.is_none() && self.unsettled() == 0;
         let is_abandoned = !self.is_linked() || self.handover_deadline().is_none_or(|at| at <= now.steady);
+        let is_firing = self.is_firing();
         let Some(handover) = &mut self.handover else { return false };
         let peers = handover.peers.unwrap_or_default();
         handover.is_heartbeat_confirmed |= is_settled;
         handover.is_counted = false;
-        if !is_abandoned && (!handover.is_heartbeat_confirmed || peers.bootstrapping > 0) {
+        if !is_abandoned && (!handover.is_heartbeat_confirmed || peers.bootstrapping > 0 || is_firing) {
             return false;
         }
         let timeout = handover.until.saturating_sub(now.steady);
         self.stranded_peers = peers.dependent();
-        self.leave(if peers.bootstrapping > 0 { timeout.max(self.policy.settle) } else { timeout }, now);
+        self.leave(if peers.bootstrapping > 0 || is_firing { timeout.max(self.policy.settle) } else { timeout }, now);
         true
     }
 }

@@ -6,11 +6,12 @@ use super::Driver;
 use crate::host::{FrameId, Host, Now};
 
 /// A connected broker counts as away once it has reported no publish outcome for this long.
-const AWAY_AFTER: Duration = Duration::from_secs(2);
+pub(super) const AWAY_AFTER: Duration = Duration::from_secs(2);
 /// After this long without a publish outcome, the replica is not ready.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 /// How long a best-effort write waits for its confirm.
 pub const BEST_EFFORT_WAIT: Duration = Duration::from_millis(250);
+const BROKER_HEADER: &str = "dayfly-broker";
 /// The default maximum number of responses that wait for a broker that is away.
 pub(super) const WAITING_MAX: usize = 128;
 
@@ -40,6 +41,43 @@ impl<H: Host> Driver<H> {
         !self.is_linked() || self.frames.oldest().is_some_and(is_silent)
     }
 
+    /// Returns whether there is evidence that the broker or bucket is down, and not merely slow.
+    pub fn has_outage(&self, now: Now) -> bool {
+        self.outage_at(now).is_some_and(|at| at <= now.steady)
+    }
+
+    /// Returns when an outage began, or will begin unless the broker responds.
+    fn outage_at(&self, now: Now) -> Option<Duration> {
+        if self.is_cut_off || self.was_rejected {
+            return Some(now.steady);
+        }
+        if let Some(store) = self.store() {
+            return store.silent_since.map(|since| since + AWAY_AFTER);
+        }
+        let silence = self.confirm_watch.silence(self.frames.oldest()?, now.steady);
+        Some(now.steady + AWAY_AFTER.saturating_sub(silence))
+    }
+
+    /// Returns when the wait of a response next ends.
+    pub(super) fn responses_due(&self, now: Now) -> Option<Duration> {
+        let until = self.responses.next()?;
+        let outage_at = self.outage_at(now).filter(|at| *at < until && self.responses.depend_on_outage());
+        Some(outage_at.unwrap_or(until))
+    }
+
+    /// Sets the header that decides whether the component may apply a write with an idempotency
+    /// key while it is bootstrapping or cut off. `waits_for_broker` is whether the host
+    /// acknowledges a write only once the broker has confirmed it.
+    pub fn describe_broker(&self, headers: &mut Vec<(String, String)>, waits_for_broker: bool) {
+        let state = if waits_for_broker { (!self.is_linked()).then_some("down") } else { Some("optional") };
+        set_broker_header(headers, state);
+    }
+
+    /// Sets the header that decides whether a best-effort fresh read may return the local copy.
+    pub fn describe_outage(&self, headers: &mut Vec<(String, String)>, now: Now) {
+        set_broker_header(headers, Some(if self.has_outage(now) { "down" } else { "up" }));
+    }
+
     /// Returns whether the host must reject a write that would wait for the broker.
     pub fn has_too_many_waiting(&self, now: Now) -> bool {
         self.is_broker_away(now) && self.responses.len() >= self.waiting_max
@@ -57,4 +95,15 @@ impl<H: Host> Driver<H> {
         self.responses.add(id, now.steady + wait, response);
         self.group_commit.note_write();
     }
+
+    /// Like [`Driver::respond_after`], but stops waiting in an [outage](Driver::has_outage).
+    pub fn respond_unless_outage(&mut self, id: FrameId, response: H::Answer, now: Now) {
+        self.responses.add_until_outage(id, now.steady + self.policy.confirm, response);
+        self.group_commit.note_write();
+    }
+}
+
+fn set_broker_header(headers: &mut Vec<(String, String)>, state: Option<&str>) {
+    headers.retain(|(name, _)| !name.eq_ignore_ascii_case(BROKER_HEADER));
+    headers.extend(state.map(|state| (BROKER_HEADER.to_owned(), state.to_owned())));
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::Driver;
+use super::outage::AWAY_AFTER;
+use super::{Driver, StoreCondition};
 use crate::host::{BrokerOutcome, Host, Now};
 
 /// The staleness bound if none is configured.
@@ -28,13 +29,14 @@ pub enum Recency {
 pub(super) struct QueuedRequest<R> {
     request: R,
     recency: Recency,
+    is_write: bool,
     /// The first turn after the request's arrival.
     arrived: Option<Now>,
 }
 
 impl<R> QueuedRequest<R> {
-    pub(super) fn new(request: R, recency: Recency) -> Self {
-        Self { request, recency, arrived: None }
+    pub(super) fn new(request: R, recency: Recency, is_write: bool) -> Self {
+        Self { request, recency, is_write, arrived: None }
     }
 }
 
@@ -55,6 +57,9 @@ pub(super) struct PollingState {
     is_compacting: bool,
     overload: Option<&'static str>,
     contended_until: Duration,
+    store: StoreCondition,
+    /// Whether a write waits for a test of the store that the host has not begun.
+    wants_check: bool,
 }
 
 impl PollingState {
@@ -69,6 +74,14 @@ impl PollingState {
             Recency::Bounded => polled.steady >= arrived.steady || self.is_recent(arrived),
             Recency::Latest => polled.steady >= arrived.steady,
         }
+    }
+
+    fn is_silent(&self, now: Now) -> bool {
+        self.store.silent_since.is_some_and(|since| now.steady >= since + AWAY_AFTER)
+    }
+
+    fn awaits_check<R>(&self, queued: &QueuedRequest<R>) -> bool {
+        queued.is_write && self.store.check_after.zip(queued.arrived).is_some_and(|(after, at)| after <= at.steady)
     }
 
     /// Uses the wall clock, which keeps running in a freeze. After a step back, nothing is recent.
@@ -170,6 +183,23 @@ impl<H: Host> Driver<H> {
         }
     }
 
+    /// Reports how the store has responded lately.
+    pub fn describe_store(&mut self, store: StoreCondition) {
+        if let Some(polling) = &mut self.polling {
+            polling.store = store;
+        }
+    }
+
+    /// Returns the latest report about the store of a polling replica.
+    pub fn store(&self) -> Option<&StoreCondition> {
+        self.polling.as_ref().map(|it| &it.store)
+    }
+
+    /// Returns whether the host must begin to test that the store accepts this replica's writes.
+    pub fn take_wanted_check(&mut self) -> bool {
+        self.polling.as_mut().is_some_and(|it| std::mem::take(&mut it.wants_check))
+    }
+
     /// Returns why the log cannot take more writes.
     pub fn overload(&self) -> Option<&'static str> {
         self.polling.as_ref()?.overload.filter(|_| self.is_linked())
@@ -190,6 +220,7 @@ impl<H: Host> Driver<H> {
         let Some(polling) = &mut self.polling else { return };
         for queued in self.requests.iter_mut().rev().take_while(|it| it.arrived.is_none()) {
             queued.arrived = Some(now);
+            polling.wants_check |= polling.awaits_check(queued);
             if !polling.satisfies(queued.recency, now) {
                 polling.wanted = Some(now.steady);
             }
@@ -201,6 +232,7 @@ impl<H: Host> Driver<H> {
         let Some(polling) = &mut self.polling else { return };
         let waiting = self.requests.iter().filter_map(|it| it.arrived.filter(|at| !polling.satisfies(it.recency, *at)));
         polling.wanted = waiting.map(|at| at.steady).max();
+        polling.wants_check = self.requests.iter().any(|it| polling.awaits_check(it));
     }
 
     /// Returns when the first request stops waiting for a poll.
@@ -217,14 +249,14 @@ impl<H: Host> Driver<H> {
     pub(super) fn may_serve_next(&self, now: Now) -> bool {
         let (Some(polling), Some(first)) = (&self.polling, self.requests.front()) else { return true };
         let may_fall_back = polling.polled.is_some() && polling.max_staleness.is_none();
-        first.arrived.is_none_or(|arrived| polling.satisfies(first.recency, arrived))
-            || (polling.is_overdue && may_fall_back)
+        first.arrived.is_none_or(|arrived| polling.satisfies(first.recency, arrived) && !polling.awaits_check(first))
+            || ((polling.is_overdue || polling.is_silent(now)) && may_fall_back)
             || (!self.is_linked() && polling.polled.is_some())
             || self.poll_deadline().is_some_and(|at| at <= now.steady)
     }
 
     pub(super) fn pop_request(&mut self) -> Option<H::Request> {
-        let QueuedRequest { request, recency, arrived } = self.requests.pop_front()?;
+        let QueuedRequest { request, recency, arrived, .. } = self.requests.pop_front()?;
         if let Some((polling, arrived)) = self.polling.as_mut().zip(arrived) {
             polling.serving = Some((recency, arrived));
             polling.is_overdue |= !polling.satisfies(recency, arrived);

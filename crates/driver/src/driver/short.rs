@@ -197,10 +197,10 @@ impl<H: Host> Driver<H> {
     /// Ends a short invocation. The replica suspends now, or after its bootstrap or maintenance.
     /// The host may let the process freeze once the replica is frozen and disconnected.
     pub fn finish_invocation(&mut self, has_due_triggers: bool, now: Now) {
-        let is_awake = self.is_awake();
+        let can_fire = self.is_awake() && self.store().is_none_or(|store| store.write_rejection.is_none());
         let Some(short) = &mut self.short else { return };
         short.close(now);
-        short.has_urgent_work |= has_due_triggers && is_awake;
+        short.has_urgent_work |= has_due_triggers && can_fire;
     }
 
     /// Reports `repair.sharing` of the replica's status, which postpones the suspend. Call this

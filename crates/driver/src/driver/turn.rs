@@ -124,7 +124,7 @@ impl<H: Host> Driver<H> {
         if !self.is_linked() && now.steady < timeout {
             return EndTurn;
         }
-        self.phase = DriverPhase::Awake;
+        (self.phase, self.is_cut_off) = (DriverPhase::Awake, !self.is_linked());
         self.wakes += 1;
         self.idle_since = now.steady;
         let span = self.policy.lease.span().unwrap_or_default();
@@ -158,7 +158,7 @@ impl<H: Host> Driver<H> {
         if !self.is_linked() && now.steady < timeout {
             return EndTurn;
         }
-        self.reload_deadline = None;
+        (self.reload_deadline, self.is_cut_off) = (None, !self.is_linked());
         Once(Task::Load)
     }
 
@@ -296,7 +296,8 @@ impl<H: Host> Driver<H> {
     }
 
     fn expire_responses(&mut self, now: Now) -> StepOutcome<H> {
-        self.actions.extend(self.responses.take_expired(now.steady).into_iter().map(Action::Unconfirmed));
+        let expired = self.responses.take_expired(now.steady, self.has_outage(now));
+        self.actions.extend(expired.into_iter().map(Action::Unconfirmed));
         Next
     }
 

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use dayfly_bucket_log::{ObjectOutcome, ObjectReply, S3Location, S3Request, S3Response};
-use dayfly_common::aws::Credentials;
 use dayfly_common::settings::BucketOnlySettings;
 use ureq::http::Request;
 
+use super::credentials::StoreCredentials;
 use super::provider::variable;
 use super::transient::is_transient;
 use super::transport::{ListingTimeout, Transport};
@@ -14,17 +14,17 @@ use crate::bucket_broker::BucketBroker;
 use crate::world::system_now;
 
 impl BucketBroker {
-    /// Opens a cluster's bucket with the credentials, region and endpoint from the environment. No
-    /// request is sent.
+    /// Opens a cluster's bucket. What the settings omit comes from the environment. No request is
+    /// sent.
     ///
     /// # Errors
     /// Fails if credentials are missing, or a variable is invalid.
     pub fn open(settings: &BucketOnlySettings, cluster: &str) -> Result<Self, String> {
-        Credentials::check_configured()?;
-        let location = S3Location::new(&settings.url, cluster, variable)?;
+        let credentials = StoreCredentials::new(&settings.store)?;
+        let location = S3Location::new(settings, cluster, variable)?;
         let transport = Transport::new(variable("AWS_CA_BUNDLE"), ListingTimeout::default())?;
         Ok(Self::new(location.name.clone(), settings.max_staleness, move |request| {
-            let sent = Credentials::find().map_err(ObjectOutcome::Failed).and_then(|credentials| {
+            let sent = credentials.get().map_err(ObjectOutcome::Failed).and_then(|credentials| {
                 send(&transport, location.request(request, &credentials, system_now().as_millis() as u64))
                     .map_err(failure)
             });
@@ -44,8 +44,8 @@ fn send(transport: &Transport, request: S3Request) -> Result<ObjectReply, ureq::
         _ => transport.send_within(request.body(())?, limits),
     };
     let (head, body) = response?.into_parts();
-    let [etag, date] = ["etag", "date"].map(|name| head.headers.get(name)?.to_str().ok());
-    Ok(S3Response { status: head.status.as_u16(), etag, date, body }.into())
+    let [etag, date, retry_after] = ["etag", "date", "retry-after"].map(|name| head.headers.get(name)?.to_str().ok());
+    Ok(S3Response { status: head.status.as_u16(), etag, date, retry_after, body }.into())
 }
 
 fn failure(error: ureq::Error) -> ObjectOutcome {

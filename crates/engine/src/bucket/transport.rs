@@ -3,8 +3,8 @@
 
 use std::error::Error;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -17,6 +17,7 @@ use object_store::client::{
 use ureq::http::{Method, Request, Response};
 use ureq::{Agent, AsSendBody};
 
+use crate::bucket::credentials::S3Signer;
 use crate::bucket::transient::{Transient, is_transient};
 
 /// Base timeout of a request. It grows by one second for every `BYTES_PER_SECOND_MIN` bytes
@@ -53,9 +54,10 @@ impl ListingTimeout {
 #[derive(Clone, Debug)]
 pub(crate) struct Transport {
     /// Client for non-loopback hosts, which uses the proxy configured in the environment, if any.
-    remote: Agent,
-    local: Agent,
+    remote: Arc<Mutex<Agent>>,
+    local: Arc<Mutex<Agent>>,
     listing_timeout: ListingTimeout,
+    signer: Option<S3Signer>,
 }
 
 impl Transport {
@@ -69,7 +71,12 @@ impl Transport {
                 .max_idle_connections_per_host(IDLE_CONNECTIONS)
                 .tls_config(tls.clone())
         };
-        Ok(Self { remote: config().build().into(), local: config().proxy(None).build().into(), listing_timeout })
+        let [remote, local] = [config(), config().proxy(None)].map(|it| Arc::new(Mutex::new(it.build().into())));
+        Ok(Self { remote, local, listing_timeout, signer: None })
+    }
+
+    pub(crate) fn signing(self, signer: S3Signer) -> Self {
+        Self { signer: Some(signer), ..self }
     }
 
     fn send(&self, request: Request<impl AsSendBody>, sent_bytes: usize) -> Result<Response<Vec<u8>>, ureq::Error> {
@@ -89,9 +96,12 @@ impl Transport {
         request: Request<impl AsSendBody>,
         (limit, bytes_max): (Duration, u64),
     ) -> Result<Response<Vec<u8>>, ureq::Error> {
-        let agent = if outbound::is_loopback(request.uri()) { &self.local } else { &self.remote };
-        let (head, mut body) =
-            agent.run(agent.configure_request(request).timeout_global(Some(limit)).build())?.into_parts();
+        let shared = if outbound::is_loopback(request.uri()) { &self.local } else { &self.remote };
+        let lock = || shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let agent = lock().clone();
+        let sent = agent.run(agent.configure_request(request).timeout_global(Some(limit)).build());
+        // After a freeze, the other idle connections are probably dead too.
+        let (head, mut body) = sent.inspect_err(|_| *lock() = agent.config().clone().into())?.into_parts();
         let body = body.with_config().limit(bytes_max).read_to_vec()?;
         Ok(Response::from_parts(head, body))
     }
@@ -106,15 +116,19 @@ impl HttpConnector for Transport {
 #[async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
         let (transport, body) = (self.clone(), body.collect().await?.to_bytes());
         let host = head.uri.host().unwrap_or_default().to_owned();
-        let sent = tokio::task::spawn_blocking(move || match head.method {
-            Method::PUT | Method::POST => transport.send(Request::from_parts(head, &body[..]), body.len()),
-            _ => transport.send(Request::from_parts(head, ()), 0),
+        let sent = tokio::task::spawn_blocking(move || {
+            transport.signer.iter().try_for_each(|signer| signer.sign(&mut head, &body))?;
+            Ok::<_, String>(match head.method {
+                Method::PUT | Method::POST => transport.send(Request::from_parts(head, &body[..]), body.len()),
+                _ => transport.send(Request::from_parts(head, ()), 0),
+            })
         });
+        let sent = sent.await.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
         let cause: Box<dyn Error + Send + Sync> =
-            match sent.await.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))? {
+            match sent.map_err(|reason| HttpError::new_boxed(HttpErrorKind::Unknown, reason.into()))? {
                 Ok(response) => match Transient::of_response(response.status(), response.body()) {
                     Some(transient) => transient.into(),
                     None => return Ok(response.map(Into::into)),

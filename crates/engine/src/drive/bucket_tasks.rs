@@ -62,6 +62,10 @@ impl DrivenInstance {
                     bucket.link.log.snapshot(parts);
                 }
             }
+            LinkTask::Discard => {
+                let effects = self.instance.discard().map_err(Ended::Lost)?;
+                self.take(effects);
+            }
             LinkTask::Linked => self.connection.note_bucket_linked(&mut self.driver),
             LinkTask::Failed(failure @ LogFailure::Fatal(_)) => return Err(Ended::Refused(error_of(failure))),
             LinkTask::Failed(failure) => return Ok(Some(Err(error_of(failure)))),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dayfly_amqp::Route;
 use dayfly_bucket_log::ObjectReply;
-use dayfly_common::driving::overload_error;
+use dayfly_common::driving::bucket_error;
 use dayfly_common::http::{HostError, confirm};
 use dayfly_driver::{Action, Driver, Watch};
 use tokio::time::timeout;
@@ -164,19 +164,12 @@ impl ConnectionManager {
                 (Action::ServeAnyone(_) | Action::Publish(_) | Action::Acknowledge(_), None) => {}
                 // Send errors are ignored here and below, because the caller may have dropped its
                 // receiver.
-                (
-                    Action::Answer(
-                        ConfirmWaiter::Client { reply, response } | ConfirmWaiter::BestEffort { reply, response },
-                    ),
-                    _,
-                ) => drop(reply.send(response)),
-                (Action::Unconfirmed(ConfirmWaiter::BestEffort { reply, mut response }), _) => {
-                    confirm::drop_session_token(&mut response.headers);
-                    drop(reply.send(response))
-                }
+                (Action::Answer(ConfirmWaiter::Client { reply, response, .. }), _) => drop(reply.send(response)),
                 (Action::Answer(ConfirmWaiter::Delivery(done)), _) => drop(done.send(())),
-                (Action::Unconfirmed(ConfirmWaiter::Client { reply: responder, .. }), _) => {
-                    drop(responder.send(self.unconfirmed(driver)))
+                (Action::Unconfirmed(ConfirmWaiter::Client { reply, mut response, wait }), _) => {
+                    let succeeds = wait.succeeds_unconfirmed(driver.has_outage(self.clock.now()));
+                    confirm::drop_session_token(&mut response.headers);
+                    drop(reply.send(if succeeds { response } else { self.unconfirmed(driver) }))
                 }
                 (Action::Unconfirmed(ConfirmWaiter::Delivery(_)), _) => {}
             }
@@ -186,8 +179,8 @@ impl ConnectionManager {
 
     /// Builds the 503 response for a write that the broker did not confirm.
     fn unconfirmed(&self, driver: &Driver<Native>) -> Response {
-        let overload = overload_error(driver, self.clock.now());
-        error_response(&self.attachment.name, &overload.unwrap_or_else(|| HostError::unconfirmed(self.state(driver))))
+        let of_bucket = bucket_error(driver, self.clock.now());
+        error_response(&self.attachment.name, &of_bucket.unwrap_or_else(|| HostError::unconfirmed(self.state(driver))))
     }
 
     pub(super) fn note_bucket_linked(&mut self, driver: &mut Driver<Native>) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dayfly_amqp::Route;
+use dayfly_common::http::confirm::BrokerWait;
 use dayfly_driver::{BrokerOutcome, Effects, FrameId, Host, Now, Receipt};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -58,9 +59,7 @@ pub(super) enum ResponseChannel {
 /// A caller that is waiting for a broker confirm.
 pub(super) enum ConfirmWaiter {
     /// A client whose response is held until its write is confirmed.
-    Client { reply: oneshot::Sender<Response>, response: Response },
-    /// A client whose write succeeds even if the broker does not confirm it in time.
-    BestEffort { reply: oneshot::Sender<Response>, response: Response },
+    Client { reply: oneshot::Sender<Response>, response: Response, wait: BrokerWait },
     /// A caller of `Replica::deliver`, waiting for its messages to be processed.
     Delivery(oneshot::Sender<()>),
 }
@@ -68,7 +67,7 @@ pub(super) enum ConfirmWaiter {
 impl ConfirmWaiter {
     pub(super) fn is_connected(&self) -> bool {
         match self {
-            Self::Client { reply, .. } | Self::BestEffort { reply, .. } => !reply.is_closed(),
+            Self::Client { reply, .. } => !reply.is_closed(),
             Self::Delivery(done) => !done.is_closed(),
         }
     }

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
-use dayfly_common::driving::{Queueing, admit, catching_up};
+use dayfly_common::driving::{Queueing, admit, catching_up, hold};
 use dayfly_common::http::confirm::BrokerWait;
 use dayfly_driver::{Disclosure, awaits_lease};
 
@@ -106,11 +106,8 @@ impl EventLoop {
             let DrivenInstance { driver, clock, .. } = component;
             match (response.after, wait) {
                 (None, _) | (_, BrokerWait::Never) => drop(reply.send(response)),
-                (Some(id), BrokerWait::Briefly) => {
-                    driver.respond_soon(id, ConfirmWaiter::BestEffort { reply, response }, clock.now());
-                }
-                (Some(id), BrokerWait::Fully) => {
-                    driver.respond_after(id, ConfirmWaiter::Client { reply, response }, clock.now());
+                (Some(id), wait) => {
+                    hold(driver, wait, id, ConfirmWaiter::Client { reply, response, wait }, clock.now())
                 }
             }
         });

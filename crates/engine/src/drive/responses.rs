@@ -5,7 +5,7 @@ use dayfly_common::http::HostError;
 use crate::contract::{Effects, Response};
 
 /// Converts an error to a response of the replica named `replica`.
-pub(super) fn error_response(replica: &str, error: &HostError) -> Response {
+pub fn error_response(replica: &str, error: &HostError) -> Response {
     let headers = error.headers().map(|(name, value)| (name.to_owned(), value.to_owned()));
     let headers = headers.chain([("dayfly-replica".to_owned(), replica.to_owned())]).collect();
     Response { status: error.status, headers, body: error.body().into_bytes(), after: None, effects: no_effects() }

@@ -37,6 +37,11 @@ impl Instance {
         self.call(|store, _| Ok(snapshot.typed::<(), (SnapshotResult,)>(&*store)?.call(store, ())?.0))
     }
 
+    pub(crate) fn discard(&mut self) -> Result<Effects, Lost> {
+        let discard = self.bucket_export("discard")?;
+        self.call(|store, _| Ok(discard.typed::<(), (Effects,)>(&*store)?.call(store, ())?.0))
+    }
+
     fn bucket_export(&mut self, name: &str) -> Result<Func, Lost> {
         function(&mut self.store, &self.instance, "dayfly:replica/bucket@0.1.0", name)
             .ok_or_else(|| not_started("this component cannot use a bucket as its broker: use a newer one".to_owned()))

@@ -1,19 +1,20 @@
 //! Connects the HTTP server to the replica, and ensures that the replica is suspended whenever
 //! Lambda may freeze the process.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use dayfly_common::http::HostError;
 use dayfly_engine::contract::{Request, Response};
-use dayfly_engine::{Replica, Watched};
+use dayfly_engine::{Replica, Watched, error_response};
 use dayfly_server::metrics::{self, Exposition, ObservedReplica, ResponseCounts};
 use dayfly_server::{HttpServerError, Readiness, ReplicaBackend, Woken, lifecycle};
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::host::LambdaHost;
-use crate::lifecycle::{ReplicaUnavailable, instant, now_ms};
+use crate::lifecycle::{DEADLINE_MARGIN_MS, ReplicaUnavailable, instant, now_ms};
 use crate::platform::InvokeEvent;
 
 /// How long a request between invocations waits for the `INVOKE` event, which the handler's first
@@ -26,6 +27,10 @@ const UNTRACKED_REQUEST_MS: u64 = 15_000;
 /// The awake period for a watch outside a tracked invocation. The server renews the watch when it
 /// ends. It is short, because Lambda may freeze the process meanwhile.
 const UNTRACKED_WATCH_MS: u64 = 2_000;
+/// How long before the function's timeout a request is abandoned, so that the handler can react.
+const LAST_RESPONSE_MS: u64 = 150;
+/// Limits a client's retries to the time that the invocation has left.
+const TIME_LEFT_HEADER: &str = "dayfly-time-left-ms";
 /// The timeout for querying the replica's status for `/metrics`.
 const STATUS_MAX: Duration = Duration::from_millis(500);
 
@@ -65,17 +70,28 @@ struct LayerBackendState {
     responses: ResponseCounts,
     /// Whether a watch has kept the replica awake at a time when Lambda could freeze the process.
     was_left_awake: AtomicBool,
+    /// When Lambda will end the handler that is known to be running, or 0.
+    timeout_at_ms: AtomicU64,
 }
 
 impl LayerBackend {
     pub fn new(host: LambdaHost, phase: EnvironmentPhase) -> Self {
-        let (requests, replica, responses, was_left_awake) = Default::default();
+        let (requests, replica, responses, was_left_awake, timeout_at_ms) = Default::default();
         let phase = watch::Sender::new(phase);
-        Self(Arc::new(LayerBackendState { host, phase, requests, replica, responses, was_left_awake }))
+        Self(Arc::new(LayerBackendState { host, phase, requests, replica, responses, was_left_awake, timeout_at_ms }))
     }
 
     pub fn enter(&self, phase: EnvironmentPhase) {
         self.0.phase.send_replace(phase);
+    }
+
+    /// Sets when Lambda will end the running handler, or that none is known to be running.
+    pub fn set_timeout(&self, at_ms: Option<u64>) {
+        self.0.timeout_at_ms.store(at_ms.unwrap_or(0), Ordering::SeqCst);
+    }
+
+    fn timeout_at_ms(&self) -> Option<u64> {
+        Some(self.0.timeout_at_ms.load(Ordering::SeqCst)).filter(|at| *at > now_ms())
     }
 
     /// Waits for the requests in progress until `deadline`, and then for the replica to suspend as
@@ -143,13 +159,7 @@ impl LayerBackend {
         }
     }
 
-    fn remember(&self, replica: &Replica) {
-        *self.0.replica.lock().unwrap_or_else(PoisonError::into_inner) = Some(replica.clone());
-    }
-}
-
-impl ReplicaBackend for LayerBackend {
-    async fn invoke(&self, name: Option<&str>, request: Request) -> Result<Response, HttpServerError> {
+    async fn serve(&self, name: Option<&str>, request: Request) -> Result<Response, HttpServerError> {
         self.suspend_if_left_awake().await;
         let (guard, tracked) = self.admit(name).await?;
         let (host, deadline_ms) = (&self.0.host, tracked.unwrap_or_else(|| now_ms() + UNTRACKED_REQUEST_MS));
@@ -163,6 +173,28 @@ impl ReplicaBackend for LayerBackend {
             self.suspend_outside_invocation(instant(deadline_ms)).await;
         }
         Ok(response?)
+    }
+
+    fn remember(&self, replica: &Replica) {
+        *self.0.replica.lock().unwrap_or_else(PoisonError::into_inner) = Some(replica.clone());
+    }
+}
+
+impl ReplicaBackend for LayerBackend {
+    async fn invoke(&self, name: Option<&str>, request: Request) -> Result<Response, HttpServerError> {
+        let result = match self.timeout_at_ms().filter(|at| *at > now_ms() + LAST_RESPONSE_MS) {
+            Some(at) => timeout_at(instant(at - LAST_RESPONSE_MS), self.serve(name, request)).await,
+            None => Ok(self.serve(name, request).await),
+        };
+        let result = result.unwrap_or(Err(HttpServerError::InDoubt));
+        let Some(at) = self.timeout_at_ms() else { return result };
+        let replica = || self.replicas().pop().map(|it| it.name().to_owned()).unwrap_or_default();
+        let mut response = result.unwrap_or_else(|error| error_response(&replica(), &HostError::from(error)));
+        if response.status == 503 {
+            let left_ms = at.saturating_sub(now_ms() + DEADLINE_MARGIN_MS);
+            response.headers.push((TIME_LEFT_HEADER.to_owned(), left_ms.to_string()));
+        }
+        Ok(response)
     }
 
     async fn watch(&self, name: Option<&str>, request: Request) -> Result<Watched, HttpServerError> {

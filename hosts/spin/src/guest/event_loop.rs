@@ -43,7 +43,8 @@ struct EventLoop {
 /// Runs until the runtime has no timer and no operation in progress.
 pub async fn run(instance: Rc<SpinInstance>) {
     let connection = BrokerConnection::new(instance.broker.clone());
-    let mut this = EventLoop { instance, connection, pending: FuturesUnordered::new(), timer: None, awaits_quiet: false };
+    let mut this =
+        EventLoop { instance, connection, pending: FuturesUnordered::new(), timer: None, awaits_quiet: false };
     this.handle(Event::Called);
     loop {
         let Turn { commands, timeout_ms } = this.instance.runtime.borrow_mut().poll();

@@ -48,7 +48,7 @@ async fn exchange(Fetch { method, url, headers, body, read_bytes, .. }: Fetch) -
     })?;
     let (head, body) = response.into_parts();
     let line = |name| Some(format!("{name}: {}\n", head.headers.get(name)?.to_str().ok()?));
-    let headers = ["location", "etag", "date"].into_iter().filter_map(line).collect();
+    let headers = ["location", "etag", "date", "retry-after"].into_iter().filter_map(line).collect();
     let (mut chunks, mut body) = (body.stream(), Vec::new());
     while body.len() < read_bytes as usize
         && let Some(chunk) = chunks.next().await

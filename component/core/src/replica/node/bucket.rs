@@ -45,6 +45,13 @@ impl Node {
         self.repair.is_complete() && based_at.is_some_and(|at| now.since_ms(at) > self.fold_timing().wait_ms / 2)
     }
 
+    /// Reads the log again, unless a read is pending or began less than `age_ms` ago.
+    pub fn refresh_from_bucket(&mut self, age_ms: u64, now: Timestamp) {
+        if self.barrier.due().is_none() && self.bucket.is_some_and(|it| now.0.abs_diff(it.read_at.0) >= age_ms) {
+            self.barrier.mark();
+        }
+    }
+
     /// Returns whether remote writes may be missing because the log has not been read just now.
     pub fn is_behind_bucket(&self, now: Timestamp) -> bool {
         self.bucket.is_some_and(|it| now.0.abs_diff(it.read_at.0) >= PROBE_MS.into())

@@ -24,6 +24,15 @@ impl Node {
         self.recent_roots.note(self.store.root());
     }
 
+    /// Joins the writes of a frame with this replica's record, if a namesake has made them. Writer
+    /// ids are random, so only such a frame has unseen dots.
+    pub fn join_namesake(&mut self, writes: EncodedWrites<'_>, turn: &Turn<'_>) {
+        let chunk = writes.into_chunk();
+        if !self.store.has_seen_all(&chunk.parts.iter().map(|part| (part.writer, part.context.clone())).collect()) {
+            self.join(&chunk, None, turn);
+        }
+    }
+
     /// Joins the writes from a checkpoint part, or from a frame replayed from the broker log.
     pub fn join_writes(&mut self, mut writes: EncodedWrites<'_>, turn: &Turn<'_>) {
         if self.overlay.is_some() {

@@ -179,9 +179,20 @@ impl Node {
     /// Returns whether this replica sent the frame, and counts it as dropped if so. A replica also
     /// receives its own broadcasts.
     pub fn is_own(&mut self, from: FrameSender<'_>) -> bool {
-        let is_own = from.name() == self.name && from.record.incarnation == self.incarnation;
+        let is_own = self.has_record(from.record);
         self.counts.dropped.own += u64::from(is_own);
         is_own
+    }
+
+    /// Returns whether a record has this replica's name and incarnation. Those of a *namesake* do
+    /// too: another replica that got the same name in the same millisecond.
+    pub fn has_record(&self, record: &MemberRecord) -> bool {
+        record.name == self.name && record.incarnation == self.incarnation
+    }
+
+    /// Returns whether a frame with this sender and digest is certainly this replica's own.
+    pub fn is_echo(&self, sender: &MemberRecord, root: Digest) -> bool {
+        self.has_record(sender) && self.recent_roots.has(root)
     }
 
     /// Records the sender's member record and digest. Returns `false` if this incarnation sent the

@@ -50,6 +50,11 @@ impl BrokerOutage {
         self.published_at = None;
     }
 
+    /// Notes that a bucket has responded, so that a write which waits for its turn is no outage.
+    pub fn note_read(&mut self, now: Timestamp) {
+        self.published_at = self.published_at.and(Some(now));
+    }
+
     /// Returns when the broker stopped responding, if that was long enough ago to count as an
     /// outage.
     pub fn silent_since(&self, now: Timestamp) -> Option<Timestamp> {
