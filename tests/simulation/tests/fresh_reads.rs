@@ -118,6 +118,11 @@ fn fresh_read_has_every_acknowledged_write() {
 }
 
 #[test]
+fn best_effort_read_whose_round_has_ended_returns_the_local_copy() {
+    run(780_020);
+}
+
+#[test]
 fn concurrent_reads_share_a_probe() {
     let (mut cluster, nodes) = start(1, 100);
     assert_eq!(read(&mut cluster, nodes[0], "true").1, "true");

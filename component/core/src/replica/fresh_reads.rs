@@ -107,7 +107,8 @@ impl FreshReads {
             BrokerNeed::Up => id <= self.abandoned || oldest.is_some_and(|it| it.is_stuck(now)),
             BrokerNeed::Down => true,
             BrokerNeed::Required | BrokerNeed::Optional => {
-                node.outage.is_active() || oldest.is_none_or(|it| now.since_ms(it.began) >= BEST_EFFORT_MS)
+                let is_slow = oldest.is_some_and(|it| now.since_ms(it.began) >= BEST_EFFORT_MS);
+                node.outage.is_active() || is_slow || !self.rounds.contains_key(&id)
             }
         };
         match (freshness, self.rounds.contains_key(&id)) {
