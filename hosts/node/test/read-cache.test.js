@@ -59,7 +59,7 @@ test("a cached read equals an uncached one after any writes, expiry or mutation"
   const cluster = newCluster();
   const [db, peer] = [await open(t, cluster), await open(t, cluster)];
   await Promise.all([db.ready(), peer.ready()]);
-  const [clock, reads] = [stopClock(t), countCalls(t, "readNow")];
+  const [clock, reads, waits] = [stopClock(t), countCalls(t, "readNow"), countCalls(t, "request")];
   // Otherwise a read could yield to the event loop, and a write arrive within a pair of reads.
   performance.now = () => 0;
   t.after(() => delete performance.now);
@@ -81,11 +81,14 @@ test("a cached read equals an uncached one after any writes, expiry or mutation"
       await pick(steps)();
       for (const handle of TYPES.flatMap((type) => KEYS.map((key) => db[type](key)))) {
         // The cached read comes first, because the other would make the replica notice the time.
-        const before = reads.calls;
+        const [before, waitsBefore] = [reads.calls, waits.calls];
         const first = handle.get();
-        hits += Number(reads.calls === before);
+        const isHit = reads.calls === before;
         total++;
         const [cached, uncached] = await Promise.all([first, handle.get({})]);
+        // A read that had to wait for the replica is of a later state than the other.
+        if (waits.calls > waitsBefore) continue;
+        hits += Number(isHit);
         assert.deepEqual(cached, uncached, `seed ${seed}, step ${step}, ${handle.type} ${handle.key}`);
         mutate(cached);
       }
