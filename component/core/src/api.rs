@@ -90,6 +90,8 @@ pub(crate) struct ApiCall {
     pub freshness: Option<Freshness>,
     /// The size of the largest value that the response may hold, if less than the store's size.
     pub response_max_bytes: Option<usize>,
+    /// How full the store may be for a write to be applied.
+    pub store_percent: Option<u8>,
     pub kind: CallKind,
 }
 
@@ -204,6 +206,7 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
         broker,
         freshness,
         response_max_bytes: header::response_max_bytes(&request.headers),
+        store_percent: header::store_percent(&request.headers),
         kind,
     })
 }
@@ -425,6 +428,7 @@ mod tests {
             freshness: None,
             broker: BrokerNeed::Required,
             response_max_bytes: None,
+            store_percent: None,
             idempotency_key: None,
             scope: None,
             kind: CallKind::Status,

@@ -147,6 +147,8 @@ pub enum RequestError {
     SlowBroker,
     /// Too many writes are waiting for the broker.
     Busy,
+    /// The store is fuller than the write's preference `store-percent` allows.
+    AboveStoreShare,
     /// The store has reached its size limit.
     StoreFull,
     /// Client-supplied idempotency keys have used up their memory budget.
@@ -192,7 +194,7 @@ impl RequestError {
             Self::NotYet | Self::CutOff | Self::NotFresh | Self::LeasePending(_) => (503, "not_yet"),
             Self::Busy | Self::SlowBroker => (503, "busy"),
             Self::NoRights => (503, "no_rights"),
-            Self::StoreFull | Self::KeysFull => (507, "store_full"),
+            Self::StoreFull | Self::AboveStoreShare | Self::KeysFull => (507, "store_full"),
             Self::InBatch(_, inner) | Self::InField(_, inner) => inner.status_and_code(),
         }
     }
@@ -277,7 +279,8 @@ impl RequestError {
             Self::KeyOutdated => {
                 "this idempotency-key has a lower sequence number than the last one used with its client id".into()
             }
-            Self::PayloadTooLarge => "the values of one operation exceed 65536 bytes; split the operation".into(),
+            Self::PayloadTooLarge => "the values of one operation exceed 65536 bytes; add many elements in several operations, and \
+                compress a single value or keep it elsewhere".into(),
             Self::BatchTooLarge(limit) => limit.message(),
             Self::BodyTooLarge => "the body exceeds 2097152 bytes; split it into smaller requests".into(),
             Self::ResponseTooLarge => "the requested values exceed 4 MiB in total; request fewer keys at a time".into(),
@@ -299,6 +302,8 @@ impl RequestError {
             Self::NotFresh => "this replica cannot confirm that it has all acknowledged writes, because it is still \
                 starting or cannot reach the broker or the combiner; retry on any replica"
                 .into(),
+            Self::AboveStoreShare => "the store is too full for cache entries, which must leave room for other data; \
+                delete some, or raise store-mib".into(),
             Self::SlowBroker => "the broker or bucket is too slow to confirm that this read is fresh; retry it".into(),
             Self::CutOff => "this replica is still starting or cannot reach the broker, so it did not apply this \
                 attempt; retry on any replica, with the same idempotency-key"

@@ -172,15 +172,22 @@ pub enum ReturnPreference {
     Representation,
 }
 
-/// Returns the first `return` preference (RFC 7240, sections 2 and 4.2). Other preferences are
-/// ignored.
-pub fn preferred_return(headers: &Headers) -> Option<ReturnPreference> {
+/// Returns the first value of a preference (RFC 7240, section 2).
+fn preference<'a>(headers: &'a Headers, wanted: &str) -> Option<&'a str> {
     let preferences = all(headers, "prefer").flat_map(|value| value.split(','));
-    let pairs = preferences.filter_map(|preference| preference.split(';').next()?.split_once('='));
-    let mut returns = pairs.filter(|(name, _)| trimmed(name).eq_ignore_ascii_case("return"));
-    let value = trimmed(returns.next()?.1);
-    let quoted = value.strip_prefix('"').and_then(|value| value.strip_suffix('"'));
-    match &*quoted.unwrap_or(value).to_ascii_lowercase() {
+    let mut pairs = preferences.filter_map(|preference| preference.split(';').next()?.split_once('='));
+    let value = trimmed(pairs.find(|(name, _)| trimmed(name).eq_ignore_ascii_case(wanted))?.1);
+    Some(value.strip_prefix('"').and_then(|value| value.strip_suffix('"')).unwrap_or(value))
+}
+
+/// Returns the preference `store-percent`, if it is below 100.
+pub fn store_percent(headers: &Headers) -> Option<u8> {
+    preference(headers, "store-percent")?.parse().ok().filter(|percent| *percent < 100)
+}
+
+/// Returns the preference `return` (RFC 7240, section 4.2).
+pub fn preferred_return(headers: &Headers) -> Option<ReturnPreference> {
+    match &*preference(headers, "return")?.to_ascii_lowercase() {
         "minimal" => Some(ReturnPreference::Minimal),
         "representation" => Some(ReturnPreference::Representation),
         _ => None,

@@ -65,6 +65,10 @@ impl Replica {
         }
         let response = match call.kind {
             CallKind::Write { operations, response } => {
+                let share = call.store_percent.map(|percent| self.node.config.store_bytes / 100 * u64::from(percent));
+                if share.is_some_and(|share| self.node.store.limited_bytes() as u64 > share) {
+                    return Err(RequestError::AboveStoreShare);
+                }
                 let key = call
                     .idempotency_key
                     .map(|key| idempotency::scoped(&self.node, key, call.scope.as_deref(), turn.now));
