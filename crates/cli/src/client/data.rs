@@ -305,10 +305,8 @@ pub fn read(path: &str, args: &ReadArgs, has_ttls: bool) -> anyhow::Result<()> {
 pub fn update(args: &UpdateArgs) -> anyhow::Result<()> {
     let server = ClusterClient::for_reads(&args.write.ask)?;
     let operation = operation::parse(&args.key.type_name, &args.operation, args.text).map_err(Failure::Usage)?;
-    for word in operation::numbers_as_text(&args.key.type_name, &args.operation, args.text) {
-        eprintln!(
-            "dayfly: note: {word} is sent as a string, because storing it as a number would change its digits or format"
-        );
+    for note in operation::notes(&args.key.type_name, &args.operation, args.text) {
+        eprintln!("dayfly: note: {note}");
     }
     let operation = args.ttl.add_to(operation, &args.operation)?;
     let (response, token) = args.write.send(&server, "POST", &args.key.path(), Some(&operation))?;

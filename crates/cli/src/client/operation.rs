@@ -31,6 +31,9 @@ pub fn parse(type_name: &str, words: &[String], as_text: bool) -> Result<String,
         };
     }
     let as_text = as_text || (matches!(type_name, "map" | "pair") && matches!(&**verb, "remove" | "expire"));
+    if !as_text && matches!(&**verb, "add" | "set") {
+        rest.iter().try_for_each(|word| reject_broken_json(word))?;
+    }
     let value = |word: &String| {
         let text = Value::from(word.as_str()).to_string();
         match is_json(word) && !as_text {
@@ -103,6 +106,17 @@ pub fn element(type_name: &str, word: &str, as_text: bool) -> String {
     }
 }
 
+/// Fails if `word` begins like a JSON object with a member or an array of those, but is not JSON.
+fn reject_broken_json(word: &str) -> Result<(), String> {
+    let start: String = word.chars().filter(|character| !character.is_whitespace()).take(2).collect();
+    match serde_json::from_str::<IgnoredAny>(word) {
+        Err(error) if ["{\"", "{'", "[\"", "['", "[{"].contains(&&*start) => {
+            Err(format!("the value is not valid JSON: {error}; to store it as a string, pass --text"))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Parses an unsigned integer. Accepts a zero fraction such as `3.0`, which spreadsheets export.
 fn parse_integer(word: &str) -> Option<u64> {
     let (number, fraction) = word.split_once('.').unwrap_or((word, "0"));
@@ -110,15 +124,21 @@ fn parse_integer(word: &str) -> Option<u64> {
     number.parse().ok().filter(|_| is_whole)
 }
 
-/// Returns the arguments that are valid JSON numbers but are sent as strings, so that the caller
-/// can warn about them.
-pub fn numbers_as_text<'w>(type_name: &str, words: &'w [String], as_text: bool) -> Vec<&'w str> {
+/// Returns a note about each argument that is sent as a string, although it looks like JSON.
+pub fn notes(type_name: &str, words: &[String], as_text: bool) -> Vec<String> {
+    let note = |word: &String| {
+        let reason = match is_json(word) {
+            true if is_lossy_number(type_name, word) => "storing it as a number would change its digits or format",
+            false if word.trim_start().starts_with(['{', '[', '"']) => "it is not valid JSON",
+            false if ["true", "false"].contains(&&*word.to_ascii_lowercase()) => "JSON's booleans are in lower case",
+            _ => return None,
+        };
+        Some(format!("{} is sent as a string, because {reason}", printable(word)))
+    };
     match words {
-        [verb, type_name, words @ ..] if matches!(verb.as_str(), "fst" | "snd") => {
-            numbers_as_text(type_name, words, as_text)
-        }
+        [verb, type_name, words @ ..] if matches!(verb.as_str(), "fst" | "snd") => notes(type_name, words, as_text),
         [verb, values @ ..] if !as_text && matches!(verb.as_str(), "add" | "set") => {
-            values.iter().map(String::as_str).filter(|word| is_json(word) && is_lossy_number(type_name, word)).collect()
+            values.iter().filter_map(note).collect()
         }
         _ => Vec::new(),
     }
@@ -229,14 +249,20 @@ mod tests {
             assert_eq!(parsed("orset", &["remove", word], false), Ok(format!("{{\"remove\":[{removed}]}}")), "{word}");
         }
         let words = ["add", "8.10", "7", "x"].map(str::to_owned);
-        assert_eq!(numbers_as_text("orset", &words, false), ["8.10"]);
-        assert_eq!(numbers_as_text("orset", &words, true), [""; 0]);
+        assert!(matches!(&notes("orset", &words, false)[..], [note] if note.starts_with("8.10 is")));
+        assert_eq!(notes("orset", &words, true), [""; 0]);
     }
 
     #[test]
     fn text_flag_sends_values_as_strings() {
         assert_eq!(parsed("orset", &["add", "7", "null"], true).as_deref(), Ok(r#"{"add":["7","null"]}"#));
         assert_eq!(parsed("gcounter", &["increment", "7"], true).as_deref(), Ok(r#"{"increment":7}"#));
+    }
+
+    #[test]
+    fn strings_that_resemble_json_cause_a_note() {
+        let words = ["add", "{value:false}", "False", "text", "{}"].map(String::from);
+        assert_eq!((notes("orset", &words, false).len(), notes("orset", &words, true).len()), (2, 0));
     }
 
     #[test]
@@ -258,6 +284,8 @@ mod tests {
             (&["{\"increment\":1", "}"], "single quotes"),
             (&["{\"increment\":1"], "not a JSON object"),
             (&["{\"increment\":1} x"], "not a JSON object"),
+            (&["set", r#"{"value":false,"rollout":[]"#], "not valid JSON: EOF"),
+            (&["add", "a", "[ 'b' ]"], "pass --text"),
             (&["{}"], "this has 0"),
             (&["{\"increment\":1,\"decrement\":1}"], "this has 2"),
         ];
