@@ -7,6 +7,7 @@ import { $, setText } from "./dom.js";
 import { prettyJson } from "./format.js";
 import { isCollection, toItems } from "./items.js";
 import { linkTo, onLink } from "./links.js";
+import { onSave, resetRegister, showRegister } from "./register.js";
 import { onEdit, resetTable, showTable } from "./table.js";
 
 const ELEMENTS = '["anna", "ben"]';
@@ -31,6 +32,7 @@ const TYPES = {
   map: { update: '{"pears": {"type": "pncounter", "increment": 1}}', remove: '["pears"]' },
   pair: { fst: SIDE, snd: SIDE },
 };
+export const TYPE_NAMES = Object.keys(TYPES);
 const TYPING_MS = 200;
 const PAGE_ITEMS = 100;
 
@@ -38,6 +40,9 @@ const PAGE_ITEMS = 100;
 let current = { type: "gcounter", key: "" };
 let watching, typing, written;
 let writing = false;
+/** Whether the user has picked the operation since selecting the key. */
+let isOperationChosen = false;
+let exists = false;
 /** The start cursor of each page of items up to the current one. */
 let cursors = [];
 let next;
@@ -49,6 +54,7 @@ offer(
 );
 $("add-type").value = "lwwregister";
 onEdit(write);
+onSave(write);
 showOperations();
 onLink(({ type, key }) => {
   if (!key) return;
@@ -60,7 +66,16 @@ $("next-items").onclick = () => next && turnTo([...cursors, next]);
 $("new").onclick = () => open(current.type, "");
 $("key").oninput = () => select(current.type, $("key").value, TYPING_MS);
 $("type").onchange = () => select($("type").value, current.key);
-$("operation").onchange = showArgument;
+$("operation").onchange = () => {
+  isOperationChosen = true;
+  showArgument();
+};
+// A flag's operations take no argument, so the default one would be applied along with the TTL.
+$("expires").oninput = () => {
+  if (isOperationChosen || !exists || $("argument").placeholder) return;
+  $("operation").value = "expire";
+  showArgument();
+};
 $("editor").onsubmit = (event) => {
   event.preventDefault();
   const warning = "Release the locked amount? If the replica that leased it is still alive, it may be spent twice.";
@@ -112,7 +127,9 @@ function select(type, key, delayMs = 0) {
   const sameType = type === current.type;
   current = { type, key };
   cursors = [];
+  isOperationChosen = exists = false;
   resetTable(type);
+  resetRegister();
   if (!sameType) showOperations();
   for (const id of ["value", "live", "done", "editor-error"]) setText(id, "");
   watching?.abort();
@@ -127,6 +144,8 @@ function show({ values: [first] }, state) {
   const entry = first?.key === current.key ? first : undefined;
   const absent = entry ? "This value is larger than 4 MiB. Read it with dayfly get." : "This key does not exist.";
   setText("value", entry && !entry.too_large ? prettyJson(entry.value) : absent);
+  exists = Boolean(entry);
+  showRegister(current.type, entry?.value);
   showState(entry?.expires_at, state);
 }
 
@@ -176,9 +195,11 @@ async function write(makeOperations, success) {
 
 function operation() {
   const { value, placeholder: example } = $("argument");
+  const expiresIn = $("expires").valueAsNumber || undefined;
+  if (expiresIn && example && !value.trim()) return { expire: true, expiresIn };
   try {
     const argument = example ? parse(value, { exactNumbers: true }) : true;
-    return { [$("operation").value]: argument, expiresIn: $("expires").valueAsNumber || undefined };
+    return { [$("operation").value]: argument, expiresIn };
   } catch {
     throw new Error(`The argument is not valid JSON. Example: ${example}`);
   }

@@ -28,7 +28,7 @@ export function prettyJson(value) {
  * @param {string} indent
  * @returns {string}
  */
-function layOut(value, indent) {
+export function layOut(value, indent) {
   const text = stringify(value);
   if (text.length <= 60 || !"[{".includes(text[0])) return text;
   const label = (name) => (Array.isArray(value) ? "" : `${stringify(name)}: `);

@@ -4,18 +4,23 @@ import { stringify } from "../client/index.js";
 import { db, report } from "./access.js";
 import { countdown } from "./countdown.js";
 import { $, element, listItem, setChildren, setText } from "./dom.js";
-import { isOpen } from "./editor.js";
+import { isOpen, TYPE_NAMES } from "./editor.js";
 import { bytes, number } from "./format.js";
 import { linkTo, onLink } from "./links.js";
+import { findKeys } from "./search.js";
 import { onBranch, refreshTree } from "./tree.js";
 
 const PAGE_KEYS = 50;
-/** The start cursor of each page up to the current one. */
+/** A search scans the keys, so polling repeats it only this often. */
+const RESCAN_MS = 15_000;
+/** @type {import("./search.js").Position[]} The start of each page up to the current one. */
 let cursors = [];
 let next;
 let loading;
+let searchedAt = -Infinity;
 
-$("prefix").oninput = () => turnTo([]);
+$("key-type").append(...TYPE_NAMES.map((name) => new Option(name)));
+$("prefix").oninput = $("search").oninput = $("key-type").onchange = () => turnTo([]);
 $("previous").onclick = () => turnTo(cursors.slice(0, -1));
 $("next").onclick = () => next && turnTo([...cursors, next]);
 onBranch((prefix) => {
@@ -24,23 +29,41 @@ onBranch((prefix) => {
 });
 onLink(({ key }) => key && refreshKeys());
 
+const isSearching = () => Boolean($("search").value || $("key-type").value);
+
+export async function pollKeys() {
+  if (!isSearching() || performance.now() - searchedAt >= RESCAN_MS) await refreshKeys();
+}
+
 export async function refreshKeys() {
+  searchedAt = performance.now();
   loading?.abort();
   const { signal } = (loading = new AbortController());
   try {
-    const filter = { prefix: $("prefix").value, after: cursors.at(-1), limit: PAGE_KEYS, details: true };
-    const page = await db.keyPage(filter, { signal });
+    const prefix = $("prefix").value;
+    const page = await loadPage(prefix, cursors.at(-1) ?? {}, signal);
     next = page.next;
     setChildren("keys", page.keys.map(item));
     setText("keys-error", "");
+    setText(
+      "no-keys",
+      next ? "No match yet. Next searches on." : isSearching() ? "No key matches." : "No keys here yet.",
+    );
     $("no-keys").hidden = page.keys.length > 0;
     $("previous").disabled = cursors.length === 0;
     $("next").disabled = !next;
     $("pages").hidden = cursors.length === 0 && !next;
-    await refreshTree(filter.prefix, signal);
+    await refreshTree(prefix, signal);
   } catch (error) {
     if (!signal.aborted) report("keys-error", error);
   }
+}
+
+async function loadPage(prefix, position, signal) {
+  const search = { prefix, pattern: $("search").value, type: $("key-type").value };
+  if (isSearching()) return findKeys(search, position, PAGE_KEYS, signal);
+  const page = await db.keyPage({ prefix, after: position.after, limit: PAGE_KEYS, details: true }, { signal });
+  return { keys: page.keys, next: page.next && { after: page.next } };
 }
 
 function turnTo(position) {

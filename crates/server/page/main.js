@@ -5,7 +5,7 @@ import { db, fetchMetrics, onLogin, report } from "./access.js";
 import { refreshDefinitions } from "./definitions.js";
 import { $, setText } from "./dom.js";
 import { follow, onWrite } from "./editor.js";
-import { refreshKeys } from "./keys.js";
+import { pollKeys, refreshKeys } from "./keys.js";
 import { showMembers } from "./members.js";
 import { parseMetrics, showTraffic } from "./traffic.js";
 import { invalidateTree } from "./tree.js";
@@ -29,7 +29,7 @@ async function restart() {
   const { signal } = (polling = new AbortController());
   follow();
   while (!signal.aborted && !document.hidden && !$("main").hidden) {
-    await Promise.all([refreshKeys(), refreshDefinitions(), refreshCluster(signal)]);
+    await Promise.all([pollKeys(), refreshDefinitions(), refreshCluster(signal)]);
     await new Promise((resolve) => setTimeout(resolve, POLL_MS));
   }
 }
