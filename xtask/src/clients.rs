@@ -25,13 +25,18 @@ use crate::{command, conda, debian, embedded, program};
 /// Hypothesis is pinned because its version determines which test cases a seed generates.
 const HYPOTHESIS: &str = "hypothesis==6.177.3";
 const SCHEMATHESIS: [&str; 2] = ["schemathesis==4.32.5", HYPOTHESIS];
-const PYTHON_TOOLS: [&str; 21] = [
+const PYTHON_TOOLS: [&str; 26] = [
     "auditwheel==6.8.2",
     "botocore==1.45.8",
     "django==5.2.20",
+    "django-ratelimit==4.1.0",
     "django-stubs==6.1.4",
+    "djangorestframework==3.18.3",
     "flask==3.1.3",
     "flask-limiter==4.1.1",
+    "flask-socketio==5.7.3",
+    "gevent==26.9.0",
+    "gunicorn==27.0.1",
     "httpx==0.29.0",
     HYPOTHESIS,
     "limits==5.8.0",
@@ -63,8 +68,8 @@ pub enum ClientSuite {
     Embedded,
     /// The Lambda tests of hosts/node, on each version of Node.js that Lambda offers
     LambdaNodes,
-    /// clients/python, the client commands behind a gateway (tests/api), and the lints of
-    /// packaging/tests
+    /// clients/python, the client commands behind a gateway (tests/api), the lints of
+    /// packaging/tests, and the Prometheus alerts
     Python,
     /// tests/web: the web console and the examples, in Chromium
     Web,
@@ -215,7 +220,15 @@ fn python(workspace: &Workspace) -> Result<Vec<Command>> {
         ("pytest", "--quiet -rfEs"),
         ("pytest", "--quiet -rfEs -p no:cacheprovider ../../tests/api"),
     ];
-    lines.into_iter().map(command).collect()
+    lines.into_iter().map(command).chain([alert_tests(workspace)]).collect()
+}
+
+fn alert_tests(workspace: &Workspace) -> Result<Command> {
+    let find = || command::is_installed("promtool").then_some(());
+    debian::find_or_install("promtool", "prometheus", debian::install_servers, find)?;
+    let mut test = Command::new("promtool");
+    test.current_dir(workspace.root.join("packaging/monitoring")).args(["test", "rules", "alerts.test.yml"]);
+    Ok(test)
 }
 
 fn schemathesis(workspace: &Workspace, label: String, program: PathBuf) -> Result<Job<'static>> {

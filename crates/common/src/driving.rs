@@ -141,7 +141,7 @@ fn throttled(reason: &str) -> String {
     format!("the store is limiting the rate of writes ({reason})")
 }
 
-/// Returns why a write that would wait for the broker's confirm has too little chance to get it.
+/// Returns why a write that would wait for the broker's confirm is unlikely to get it.
 fn congestion<H: Host>(driver: &Driver<H>, now: Now) -> Option<HostError> {
     let (is_unread, is_full) = (driver.has_missed_poll(), driver.has_too_many_waiting(now));
     if driver.overload().is_some() || ((is_unread || is_full) && driver.is_contended(now)) {

@@ -8,7 +8,7 @@ use dayfly_bucket_log::{BucketLog, LogFailure, LogIdentity, LogLimits, ObjectOut
 
 use crate::broker_error::BrokerError;
 
-/// The delays before a check repeats a request. Together they outlast a limit of one write a second.
+/// The delays before a check repeats a request. They outlast a limit of one write a second.
 const CHECK_DELAYS_MS: [u64; 4] = [100, 400, 1_000, 2_000];
 
 /// The bucket of a bucket-only cluster, shared by all replicas in a process.

@@ -46,6 +46,7 @@ mod broker_error;
 #[cfg(feature = "http-client")]
 pub mod bucket;
 mod bucket_broker;
+mod bucket_counts;
 #[cfg(feature = "compiler")]
 pub mod bundled;
 pub mod bus;
@@ -83,6 +84,7 @@ pub use archive::Objects;
 pub use artefact::Artefact;
 pub use broker::{Attachment, Broker, BrokerError, Delivery, Link, LinkEvent, LogReader, Source};
 pub use bucket_broker::BucketBroker;
+pub use bucket_counts::BucketCounts;
 pub use bus::{Bus, BusConfig, BusLink, BusStats, Faults};
 pub use calls::{Call, CallReply, Calls};
 pub use checkpoint::{

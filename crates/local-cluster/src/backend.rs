@@ -75,8 +75,8 @@ impl ReplicaBackend for LocalClusterBackend {
         page.into_text()
     }
 
-    fn count(&self, status: u16) {
-        self.0.response_counts.count(status);
+    fn count(&self, response: metrics::ResponseSample) {
+        self.0.response_counts.count(response);
     }
 }
 

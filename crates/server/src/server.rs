@@ -22,6 +22,7 @@ use super::body::{BODY_BYTES_MAX, response_of};
 use super::budget::{Charge, FREE_BYTES};
 use super::connection::ConnectionSlot;
 use super::error::HttpServerError;
+use super::metrics::ResponseSample;
 use super::wake::{self, Woken};
 use super::{ServerBody, console, cors, request_id, save, watch, write};
 
@@ -66,8 +67,8 @@ pub trait ReplicaBackend: Clone + Send + Sync + 'static {
     /// Renders the body of `/metrics`.
     fn metrics(&self) -> impl Future<Output = String> + Send;
 
-    /// Counts a response by its status, whether it came from a replica or from the server.
-    fn count(&self, status: u16);
+    /// Counts a response, whether it came from a replica or from the server.
+    fn count(&self, response: ResponseSample);
 }
 
 /// The result of the readiness check at `/readyz`.
@@ -122,7 +123,7 @@ impl<H: ReplicaBackend> HttpServer<H> {
             }
             Err(error) => error.into_response(),
         };
-        self.backend.count(response.status().as_u16());
+        self.backend.count(ResponseSample::new(&parts, response.status().as_u16(), began.elapsed()));
         log(&parts, &id, &response, began);
         response.headers_mut().insert(&request_id::HEADER, id);
         response

@@ -185,7 +185,7 @@ impl BucketLog {
         self.send(Purpose::Compact, ObjectRequest::List);
     }
 
-    /// Adopts a finished upload among the objects with these `keys`, or begins another if it is due.
+    /// Adopts a finished upload among the objects with these `keys`, or begins another when due.
     fn continue_snapshot(&mut self, keys: &[String]) {
         let attempts = &self.compaction.attempts;
         let is_due = |(head, _): &(Head, String)| head.is_snapshot_due(self.limits) && attempts.is_retry_due(head);

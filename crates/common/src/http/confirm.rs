@@ -1,4 +1,4 @@
-//! The confirmation that a caller chooses for one write, with the preferences `confirm` and `outage`.
+//! The confirmation of one write, as chosen with the preferences `confirm` and `outage`.
 
 use super::{HostError, preference};
 

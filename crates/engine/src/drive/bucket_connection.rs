@@ -20,7 +20,7 @@ impl BucketConnection {
 
     pub(super) fn send(&mut self, id: u64, request: ObjectRequest) {
         let send = self.broker.send.clone();
-        let sent = tokio::task::spawn_blocking(move || send(request));
+        let sent = tokio::task::spawn_blocking(move || crate::bucket_counts::counted(request, &*send));
         self.requests.push(Box::pin(async move {
             (id, sent.await.unwrap_or_else(|error| ObjectOutcome::Failed(error.to_string()).into()))
         }));

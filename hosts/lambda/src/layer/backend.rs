@@ -250,8 +250,8 @@ impl ReplicaBackend for LayerBackend {
         page.into_text()
     }
 
-    fn count(&self, status: u16) {
-        self.0.responses.count(status);
+    fn count(&self, response: metrics::ResponseSample) {
+        self.0.responses.count(response);
     }
 }
 

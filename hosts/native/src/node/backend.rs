@@ -142,8 +142,8 @@ impl ReplicaBackend for NodeBackend {
         page.into_text()
     }
 
-    fn count(&self, status: u16) {
-        self.0.responses.count(status);
+    fn count(&self, response: metrics::ResponseSample) {
+        self.0.responses.count(response);
     }
 }
 

@@ -1,0 +1,144 @@
+//! The metrics of the whole process: its responses, its requests to a bucket and its memory.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use dayfly_common::http::wait::is_read;
+use dayfly_engine::{BucketCounts, Latency};
+use hyper::http::header;
+use hyper::http::request::Parts;
+
+use super::{Exposition, Type};
+
+const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
+const BOUNDS_MS: [u64; Latency::BOUNDS_MS.len()] = Latency::BOUNDS_MS;
+
+/// What the metrics record about one response.
+#[derive(Clone, Copy, Debug)]
+pub struct ResponseSample {
+    status: u16,
+    /// `None` for a request whose duration says nothing about the server.
+    is_read: Option<bool>,
+    took: Duration,
+}
+
+impl ResponseSample {
+    pub(crate) fn new(request: &Parts, status: u16, took: Duration) -> Self {
+        let (path, query) = (request.uri.path(), request.uri.query().unwrap_or_default());
+        let path = path.find("/v1/").map(|at| &path[at..]);
+        let waits = request.headers.contains_key(header::IF_NONE_MATCH)
+            || query.split('&').any(|parameter| parameter.starts_with("until="))
+            || matches!(path, Some("/v1/watch" | "/v1/wake"));
+        Self { status, is_read: path.filter(|_| !waits).map(|path| is_read(request.method.as_str(), path)), took }
+    }
+}
+
+#[derive(Debug, Default)]
+struct DurationHistogram {
+    /// The last count is of the durations above all bounds.
+    counts: [AtomicU64; BOUNDS_MS.len() + 1],
+    sum_us: AtomicU64,
+}
+
+impl DurationHistogram {
+    fn add(&self, took: Duration) {
+        let bucket = BOUNDS_MS.iter().take_while(|bound_ms| took > Duration::from_millis(**bound_ms)).count();
+        self.counts[bucket].fetch_add(1, Ordering::Relaxed);
+        self.sum_us.fetch_add(u64::try_from(took.as_micros()).unwrap_or(0), Ordering::Relaxed);
+    }
+
+    fn write(&self, page: &mut Exposition, name: &str, kind: &str) {
+        let counts = self.counts.each_ref().map(|count| count.load(Ordering::Relaxed));
+        let buckets: Vec<(f64, u64)> = BOUNDS_MS.iter().map(|ms| *ms as f64 / 1_000.0).zip(counts).collect();
+        let sum = self.sum_us.load(Ordering::Relaxed) as f64 / 1e6;
+        page.histogram(name, &[("kind", kind)], &buckets, counts[BOUNDS_MS.len()], sum);
+    }
+}
+
+/// Counts of HTTP responses, by status class and by duration.
+#[derive(Debug, Default)]
+pub struct ResponseCounts {
+    classes: [AtomicU64; CLASSES.len()],
+    reads: DurationHistogram,
+    writes: DurationHistogram,
+}
+
+impl ResponseCounts {
+    /// Counts a response.
+    pub fn count(&self, response: ResponseSample) {
+        let class = usize::from(response.status / 100).clamp(1, CLASSES.len()) - 1;
+        self.classes[class].fetch_add(1, Ordering::Relaxed);
+        match response.is_read {
+            Some(true) => self.reads.add(response.took),
+            Some(false) => self.writes.add(response.took),
+            None => {}
+        }
+    }
+}
+
+/// Writes the metrics of the whole process.
+pub fn write(page: &mut Exposition, counts: &ResponseCounts) {
+    page.family("dayfly_requests_total", Type::Counter, "HTTP responses, by status class.");
+    for (class, count) in CLASSES.iter().zip(&counts.classes) {
+        page.sample("dayfly_requests_total", &[("status", class)], count.load(Ordering::Relaxed) as f64);
+    }
+    let name = "dayfly_request_seconds";
+    page.family(name, Type::Histogram, "Time to respond to an API request, by kind: read or write. Omits long polls.");
+    counts.reads.write(page, name, "read");
+    counts.writes.write(page, name, "write");
+    write_bucket(page, BucketCounts::read());
+    if let Some(bytes) = resident_bytes() {
+        let name = "dayfly_process_resident_memory_bytes";
+        page.family(name, Type::Gauge, "Resident memory of the process, including all of its replicas.");
+        page.sample(name, &[], bytes as f64);
+    }
+}
+
+fn write_bucket(page: &mut Exposition, counts: BucketCounts) {
+    let name = "dayfly_bucket_requests_total";
+    page.family(name, Type::Counter, "Requests for the log of a bucket-only cluster, by method.");
+    for (method, count) in counts.requests {
+        page.sample(name, &[("method", method)], count as f64);
+    }
+    for (name, help, count) in [
+        ("dayfly_bucket_conflicts_total", "Commits to that log that lost a race.", counts.conflicts),
+        ("dayfly_bucket_throttled_total", "Requests for that log that hit the store's rate limit.", counts.throttled),
+        ("dayfly_bucket_errors_total", "Requests for that log that failed or were denied.", counts.errors),
+    ] {
+        page.family(name, Type::Counter, help);
+        page.sample(name, &[], count as f64);
+    }
+}
+
+fn resident_bytes() -> Option<u64> {
+    // Unlike `statm`, `status` reports kB and so does not depend on the page size.
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn resident_memory_is_available_on_linux() {
+        assert!(resident_bytes().expect("Linux reports VmRSS") > 100_000);
+    }
+
+    #[test]
+    fn only_api_requests_that_do_not_wait_are_timed() {
+        for (method, uri, is_read) in [
+            ("GET", "/v1/data/gcounter/n", Some(true)),
+            ("POST", "/replicas/a/v1/read", Some(true)),
+            ("POST", "/v1/batch", Some(false)),
+            ("GET", "/v1/data/gcounter/n?until=3", None),
+            ("POST", "/v1/watch", None),
+            ("GET", "/healthz", None),
+        ] {
+            let (parts, ()) = hyper::Request::builder().method(method).uri(uri).body(()).unwrap().into_parts();
+            assert_eq!(ResponseSample::new(&parts, 200, Duration::ZERO).is_read, is_read, "{uri}");
+        }
+    }
+}
