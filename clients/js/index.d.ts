@@ -33,7 +33,8 @@ export class Dayfly {
   ewflag(key: string): Flag;
   /** A disable-wins flag. */
   dwflag(key: string): Flag;
-  map(key: string): FieldMap;
+  /** `F` describes the fields, as in `{ pears?: { pncounter: number } }`. */
+  map<F extends FieldsOf<F> = Fields>(key: string): FieldMap<F>;
   pair(key: string): Pair;
 
   /** Returns a rate limiter, which counts the hits of each id in the key `NAME/ID`. */
@@ -272,10 +273,16 @@ export interface Flag extends Handle<boolean> {
   enable: Write<[], boolean>;
   disable: Write<[], boolean>;
 }
-export interface FieldMap extends Handle<Fields, never>, Collection<string, Fields> {
-  update: Write<[fields: Record<string, FieldChange>], Fields>;
-  remove: Write<[names: readonly string[]], Fields>;
-  fields(names: readonly string[], options?: ReadOptions): Promise<Fields>;
+/** The constraint on the fields of a map: each has a value for one type or several. */
+export type FieldsOf<F> = { [Name in keyof F]: { [T in Type]?: unknown } | undefined };
+/** The operations on those fields. Each must have one of its field's types. */
+export type FieldChanges<F> = [string, Fields] extends [keyof F, F]
+  ? Record<string, FieldChange>
+  : { [Name in keyof F]?: FieldChange & { type: keyof NonNullable<F[Name]> } };
+export interface FieldMap<F = Fields> extends Handle<F, never>, Collection<string, F> {
+  update: Write<[fields: FieldChanges<F>], F>;
+  remove: Write<[names: readonly (keyof F & string)[]], F>;
+  fields(names: readonly (keyof F & string)[], options?: ReadOptions): Promise<F>;
   /** Returns the `count` fields with the largest numeric values, or the smallest with "asc". */
   top(count: number, options?: Ordered & ReadOptions): Promise<TopField[]>;
   /** Returns the field's position in the order of `top`, or null if it has no numeric value. */
@@ -491,10 +498,15 @@ export function stringify(value: unknown): string;
 export type Numeric = number | bigint;
 /**
  * The value of a counter: a number, or a bigint beyond 2^53 - 1. Only `any` allows both arithmetic
- * and code that handles bigints. For a checked type, write `gcounter<number>` or
- * `gcounter<Numeric>`.
+ * and code that handles bigints. For a checked type, write `gcounter<number>`, or set
+ * `TypeOptions`.
  */
-export type Count = any;
+export type Count = TypeOptions extends { count: infer N } ? N : any;
+/**
+ * Sets the type of all counters in a program, as in
+ * `declare module "dayfly" { interface TypeOptions { count: number } }`.
+ */
+export interface TypeOptions {}
 export type Json = null | boolean | string | Numeric | JsonNumber | readonly Json[] | JsonObject;
 /**
  * A JSON object. Its members are `any` because an `interface` matches no other index signature. The

@@ -11,7 +11,9 @@ export class KeyvDayfly {
   has(key: string): Promise<boolean>;
   hasMany(keys: string[]): Promise<boolean[]>;
   set(key: string, value: unknown, ttlMs?: number): Promise<boolean>;
+  setMany(entries: { key: string; value: unknown; ttl?: number }[]): Promise<any>;
   delete(key: string): Promise<boolean>;
+  deleteMany(keys: string[]): Promise<any>;
   clear(): Promise<void>;
   iterator(): AsyncGenerator<[key: string, value: any], void>;
 }
@@ -24,4 +26,9 @@ export interface KeyvDayflyOptions {
   deadlineMs?: number;
   /** Whether reads wait for the writes of other processes. Default: the client's option. */
   fresh?: Freshness;
+  /**
+   * How full the database may be before a write evicts entries that have a TTL, or else fails.
+   * Default: 80.
+   */
+  maxStorePercent?: number;
 }

@@ -2,8 +2,8 @@ import type { OpenFeatureEventEmitter, Provider } from "@openfeature/server-sdk"
 import type { Dayfly, Freshness } from "./index.js";
 
 /**
- * A provider for OpenFeature's server SDK. Each evaluation reads the flag's key, so a flag is as
- * current as any other read. The provider never closes `db`.
+ * A provider for OpenFeature's server SDK. It evaluates flags from its watch, or else reads them. In
+ * an outage it serves their last known definitions. The provider never closes `db`.
  */
 export class DayflyProvider {
   constructor(db: Dayfly, options?: DayflyProviderOptions);
@@ -21,7 +21,7 @@ export interface DayflyProviderOptions {
   /** Whether evaluations are fresh reads. Default: the client's option. */
   fresh?: Freshness;
   /**
-   * Whether to emit change events. The watch keeps the process alive until `OpenFeature.close()`.
+   * Whether to watch the flags. The watch keeps the process alive until `OpenFeature.close()`.
    * Default: true, except inside AWS Lambda and for a Lambda function URL.
    */
   watch?: boolean;

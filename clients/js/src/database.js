@@ -27,8 +27,12 @@ const DATA_OPTIONS = ["idempotency", "session", "lossTimeoutMs", "acceptIncomple
 
 /** The key of an internal property. It is registered, because there may be several copies of this module. */
 export const URLS = Symbol.for("dayfly.urls");
+/** The key of an internal property with the client's option `fresh`. */
+export const FRESH = Symbol.for("dayfly.fresh");
 /** The key of an internal method, which returns a client of the same cluster without a session. */
 export const WITHOUT_SESSION = Symbol.for("dayfly.withoutSession");
+/** The key of an internal method, which reports the writes that may concern a prefix until a signal. */
+export const ON_WRITE = Symbol.for("dayfly.onWrite");
 
 /** A client for one Dayfly cluster. Its methods are documented in index.d.ts. */
 export class Dayfly {
@@ -39,12 +43,21 @@ export class Dayfly {
     this.#transport = new Transport(urls, options);
     this.session = this.#transport.session;
     Object.defineProperty(this, URLS, { value: String(urls) });
+    Object.defineProperty(this, FRESH, { value: options.fresh ?? false });
     /** @type {Dayfly | undefined} */
     let sessionless;
     Object.defineProperty(this, WITHOUT_SESSION, {
       value: () => (sessionless ??= new Dayfly(urls, { ...options, session: false, fresh: false })),
     });
+    Object.defineProperty(this, ON_WRITE, { value: this.#onWrite.bind(this) });
     bindMethods(this);
+  }
+
+  #onWrite(/** @type {string} */ prefix, /** @type {() => void} */ listener, /** @type {AbortSignal} */ signal) {
+    const [inPath, inBody] = [encodeURIComponent(prefix), JSON.stringify(prefix).slice(1, -1)];
+    const observe = (path, body) => (path.includes(inPath) || body.includes(inBody)) && listener();
+    this.#transport.writeObservers.add(observe);
+    signal.addEventListener("abort", () => this.#transport.writeObservers.delete(observe));
   }
 
   gcounter = (key) => new GrowingCounter(this.#transport, "gcounter", key, () => 0);

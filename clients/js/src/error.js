@@ -28,6 +28,14 @@ export function errorOf(url, status, text) {
   return new DayflyError("bad_answer", `unexpected response from ${url}: ${status} ${text.slice(0, 200)}`, { status });
 }
 
+/**
+ * Returns whether a framework has thrown this to interrupt rendering, as Next.js does in its `fetch`
+ * and React does to postpone. It must reach the framework unchanged.
+ */
+export function isControlFlow(/** @type {any} */ thrown) {
+  return typeof thrown?.digest === "string" || Boolean(thrown?.$$typeof) || String(thrown?.code).startsWith("NEXT_");
+}
+
 /** Rejects unknown options, so that a misspelling such as `expires_in` is not silently ignored. */
 export function checkOptions(options, names) {
   if (typeof options !== "object" || options === null) throw new TypeError("options must be an object");

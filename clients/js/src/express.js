@@ -32,13 +32,40 @@ export function sessionStore(expressSession, db, options = {}) {
   }
   const sessions = new StoredSessions(db, options);
   class DayflySessionStore extends expressSession.Store {
-    get = (id, callback) => report(sessions.get(id), callback);
+    /** The id that a read could not find in an outage, while the callback of that read runs. */
+    #undecided;
+    #generate;
+
+    get = (id, callback) => {
+      if (!callback) return sessions.get(id).then((session) => session ?? null);
+      return report(sessions.get(id), (error, session) => {
+        this.#undecided = !error && session === undefined ? id : undefined;
+        try {
+          callback(error, error ? session : (session ?? null));
+        } finally {
+          this.#undecided = undefined;
+        }
+      });
+    };
     set = (id, session, callback) => report(sessions.set(id, session), callback);
     touch = (id, session, callback) => report(sessions.touch(id, session), callback);
     destroy = (id, callback) => report(sessions.destroy(id), callback);
     all = (callback) => report(sessions.all(), callback);
     length = (callback) => report(sessions.length(), callback);
     clear = (callback) => report(sessions.clear(), callback);
+
+    /** express-session assigns this, and calls it for a request whose session was not found. */
+    set generate(generate) {
+      this.#generate = generate;
+    }
+
+    get generate() {
+      return (request) => {
+        const id = request.session ? undefined : this.#undecided;
+        this.#generate(request);
+        if (id !== undefined) sessions.keepCookie(request, id);
+      };
+    }
 
     createSession(request, data) {
       return sessions.markStored(request.sessionID, super.createSession(request, data));
@@ -66,6 +93,8 @@ class StoredSessions {
    * @type {WeakMap<object, {id: string, maxAge: number}>}
    */
   #stored = new WeakMap();
+  /** @type {WeakSet<object>} The sessions that stand in for one that another replica may have. */
+  #provisional = new WeakSet();
 
   constructor(/** @type {Dayfly} */ db, /** @type {import("../express.js").SessionStoreOptions} */ options) {
     const { waitMs = 250, ...others } = options;
@@ -91,6 +120,21 @@ class StoredSessions {
     return session;
   }
 
+  /** Leaves the request's cookie at `id`, unless the application puts data into its new session. */
+  keepCookie(/** @type {any} */ request, /** @type {string} */ id) {
+    const { session } = request;
+    const settle = (/** @type {string} */ value) =>
+      Object.defineProperty(request, "sessionID", { value, writable: true });
+    Object.defineProperty(request, "sessionID", { get: () => (isEmpty(session) ? id : session.id), set: settle });
+    const destroy = (/** @type {Callback} */ callback) => {
+      delete request.session;
+      request.sessionStore.destroy(request.sessionID, callback);
+      return session;
+    };
+    this.#provisional.add(Object.defineProperty(session, "destroy", { value: destroy }));
+  }
+
+  /** Returns null if there is no such session, and undefined if another replica may have it. */
   async get(/** @type {string} */ id) {
     const key = this.#prefix + id;
     const options = { ...this.#calls.read, fresh: this.#fresh, [WITH_DEADLINES]: true };
@@ -102,7 +146,8 @@ class StoredSessions {
       const [isValid, text] = values;
       if (isValid && typeof text === "string") return this.markStored(id, parseSession(text, deadlines?.[1]));
       // Without a flag, the session may be new and still on its way from another replica.
-      if (isValid !== undefined || isFresh || isLast) return null;
+      if (isValid !== undefined || isFresh) return null;
+      if (isLast) return undefined;
       // During an outage, every fresh read would add its own delay.
       options.fresh = false;
     }
@@ -111,6 +156,7 @@ class StoredSessions {
   async set(/** @type {string} */ id, /** @type {SessionData} */ session) {
     const [key, text, expiresIn] = [this.#prefix + id, JSON.stringify(session), this.#seconds(session)];
     if (expiresIn <= 0) return this.destroy(id);
+    if (this.#provisional.has(session) && isEmpty(session)) return;
     // Any local copy will do, because a logout that it lacks wins over this save.
     const local = { ...this.#calls.read, fresh: false, [ACCEPT_INCOMPLETE]: true };
     const flag = await this.#db.dwflag(key).read(local);
@@ -127,6 +173,7 @@ class StoredSessions {
   }
 
   async touch(/** @type {string} */ id, /** @type {SessionData} */ session) {
+    if (this.#provisional.has(session)) return;
     const [key, expiresIn] = [this.#prefix + id, this.#seconds(session)];
     if (expiresIn <= 0) return this.destroy(id);
     const stored = this.#stored.get(session);
@@ -262,4 +309,8 @@ function report(/** @type {Promise<unknown>} */ promise, /** @type {Callback | u
     (error) => callback?.(error),
   );
   return callback ? undefined : promise;
+}
+
+function isEmpty(/** @type {SessionData} */ session) {
+  return Object.keys(session).every((name) => name === "cookie");
 }

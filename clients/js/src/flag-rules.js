@@ -8,14 +8,15 @@ export const FLAG_TYPES = /** @type {const} */ (["lwwregister", "ewflag", "dwfla
 const BUCKETS = 10_000;
 
 /**
- * Returns the value and OpenFeature's reason. Throws a `SyntaxError` for an invalid definition.
+ * Returns the value with OpenFeature's reason and variant. Throws a `SyntaxError` if it is invalid.
  * @param {string} name
  * @param {any} stored
  * @param {string} targetingKey Empty if there is none.
- * @returns {{value: any, reason: string}}
+ * @returns {{value: any, reason: string, variant: string}}
  */
 export function evaluate(name, stored, targetingKey) {
-  if (!isObject(stored) || !Object.hasOwn(stored, "value")) return { value: stored, reason: "STATIC" };
+  if (!isObject(stored) || !Object.hasOwn(stored, "value"))
+    return { value: stored, reason: "STATIC", variant: "default" };
   const { value, overrides = {}, rollout = [], ...others } = stored;
   const [unknown] = Object.keys(others);
   if (unknown !== undefined)
@@ -23,14 +24,18 @@ export function evaluate(name, stored, targetingKey) {
   if (!isObject(overrides)) throw new SyntaxError("overrides must be an object that maps targeting keys to values");
   const shares = toShares(rollout);
   if (targetingKey && Object.hasOwn(overrides, targetingKey)) {
-    return { value: overrides[targetingKey], reason: "TARGETING_MATCH" };
+    return { value: overrides[targetingKey], reason: "TARGETING_MATCH", variant: "override" };
   }
   if (targetingKey && shares.length > 0) {
     const bucket = parseInt(sha256(`${name}\0${targetingKey}`).slice(0, 8), 16) % BUCKETS;
-    const share = shares.find(({ end }) => bucket < end);
-    if (share) return { value: share.value, reason: "SPLIT" };
+    const at = shares.findIndex(({ end }) => bucket < end);
+    if (at >= 0) return { value: shares[at].value, reason: "SPLIT", variant: `rollout-${at + 1}` };
   }
-  return { value, reason: shares.length + Object.keys(overrides).length > 0 ? "DEFAULT" : "STATIC" };
+  return {
+    value,
+    reason: shares.length + Object.keys(overrides).length > 0 ? "DEFAULT" : "STATIC",
+    variant: "default",
+  };
 }
 
 /** Returns the end of each entry's range of buckets, with its value. */

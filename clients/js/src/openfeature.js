@@ -1,28 +1,25 @@
 // A provider for OpenFeature's server SDK. It is documented in openfeature.d.ts.
 
 import { ErrorCode, OpenFeatureEventEmitter, ProviderEvents } from "@openfeature/server-sdk";
-import { URLS } from "./database.js";
+import { FRESH, URLS } from "./database.js";
 import { checkOptions, checkStore } from "./error.js";
-import { FlagChanges } from "./flag-changes.js";
-import { evaluate, FLAG_TYPES } from "./flag-rules.js";
+import { evaluate } from "./flag-rules.js";
+import { FlagSource } from "./flag-source.js";
 import { checkFresh } from "./fresh.js";
-import { stringify } from "./json.js";
-import { urgent } from "./urgent.js";
 
 /**
  * @typedef {import("../index.js").Dayfly} Dayfly
  * @typedef {[name: string, fallback: unknown, context?: {targetingKey?: unknown}]} Evaluation
  */
 
+const EVENTS = { ready: ProviderEvents.Ready, stale: ProviderEvents.Stale, error: ProviderEvents.Error };
+
 export class DayflyProvider {
   metadata = { name: "dayfly" };
   runsOn = "server";
   events = new OpenFeatureEventEmitter();
-  #db;
   #prefix;
-  #read;
-  /** @type {FlagChanges | undefined} */
-  #changes;
+  #source;
 
   /**
    * @param {Dayfly} db
@@ -34,15 +31,25 @@ export class DayflyProvider {
     checkStore(db, prefix);
     checkFresh(fresh);
     if (watch !== undefined && typeof watch !== "boolean") throw new TypeError("watch must be true or false");
-    this.#db = db;
     this.#prefix = prefix;
-    this.#read = { ...urgent({ deadlineMs }), fresh };
+    this.#source = new FlagSource(
+      db,
+      prefix,
+      { deadlineMs, fresh },
+      {
+        changed: (flagsChanged) => this.events.emit(ProviderEvents.ConfigurationChanged, { flagsChanged }),
+        status: (status, message) => this.events.emit(EVENTS[status], { message }),
+      },
+    );
+    // A watch is neither fresh nor subject to a function's staleness bound. A client from an older
+    // package lacks the property, and cannot report its writes.
+    const mayServeWatch = db[FRESH] !== undefined && !(fresh ?? db[FRESH]) && !involvesLambda(db);
     // Without this method, the SDK treats the provider as ready at once.
-    if (watch ?? !involvesLambda(db)) this.initialize = () => this.#watch();
+    if (watch ?? !involvesLambda(db)) this.initialize = () => this.#source.start(mayServeWatch);
   }
 
   async onClose() {
-    this.#changes?.stop();
+    this.#source.stop();
   }
 
   resolveBooleanEvaluation(/** @type {Evaluation} */ ...evaluation) {
@@ -61,28 +68,20 @@ export class DayflyProvider {
     return this.#resolve("object", evaluation);
   }
 
-  #watch() {
-    this.#changes?.stop();
-    this.#changes = new FlagChanges(this.#db, this.#prefix, (flagsChanged) => {
-      this.events.emit(ProviderEvents.ConfigurationChanged, { flagsChanged });
-    });
-    return this.#changes.start();
-  }
-
   async #resolve(/** @type {string} */ kind, /** @type {Evaluation} */ [name, fallback, context]) {
     const failure = (/** @type {ErrorCode} */ errorCode, /** @type {string} */ cause) => {
       return { value: fallback, reason: "ERROR", errorCode, errorMessage: `flag "${name}": ${cause}` };
     };
-    const [key, targetingKey] = [this.#prefix + name, context?.targetingKey ?? ""];
-    if (typeof targetingKey !== "string") {
-      return failure(ErrorCode.INVALID_CONTEXT, `the targeting key must be a string, not ${typeof targetingKey}`);
+    const id = context?.targetingKey ?? "";
+    if (typeof id !== "string" && typeof id !== "bigint" && !Number.isSafeInteger(id)) {
+      return failure(ErrorCode.INVALID_CONTEXT, `the targeting key must be a string or an integer, not ${typeof id}`);
     }
     try {
-      const keys = FLAG_TYPES.map((type) => ({ type, key }));
-      const stored = (await this.#db.read(keys, this.#read)).values.find((value) => value !== undefined);
-      if (stored === undefined) return failure(ErrorCode.FLAG_NOT_FOUND, `there is no key "${key}"`);
+      const { text, isStale } = await this.#source.get(name);
+      if (text === undefined) return failure(ErrorCode.FLAG_NOT_FOUND, `there is no key "${this.#prefix + name}"`);
       // OpenFeature's values are plain JSON, without bigints or JsonNumbers.
-      const result = evaluate(name, JSON.parse(stringify(stored)), targetingKey);
+      const result = evaluate(name, JSON.parse(text), String(id));
+      if (isStale) result.reason = "STALE";
       const found = result.value === null ? "null" : typeof result.value;
       return found === kind ? result : failure(ErrorCode.TYPE_MISMATCH, `expected ${kind}, found ${found}`);
     } catch (error) {

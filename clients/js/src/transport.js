@@ -1,4 +1,4 @@
-import { DayflyError, errorOf } from "./error.js";
+import { DayflyError, errorOf, isControlFlow } from "./error.js";
 import { Feeds } from "./feeds.js";
 import { checkFresh, FRESH_HEADER, freshHeader, freshnessError } from "./fresh.js";
 import { parse, stringify } from "./json.js";
@@ -6,9 +6,10 @@ import { KeySource, SEQUENCED } from "./keys.js";
 import { LOCAL } from "./local.js";
 import { LossDetector, probe } from "./loss.js";
 import { sendNamed } from "./names.js";
+import { OutageDetector, PROBE_TIMEOUT_MS } from "./outage.js";
 import { Session } from "./session.js";
 import { aborted, sleep, timing, within } from "./time.js";
-import { ACCEPT_INCOMPLETE, OUTAGE, SLOW_BROKER_MS, URGENT, URGENT_DEADLINE_MS } from "./urgent.js";
+import { ACCEPT_INCOMPLETE, OUTAGE, SLOW_BROKER_MS, STORE_PERCENT, URGENT, URGENT_DEADLINE_MS } from "./urgent.js";
 import { Waiver } from "./waiver.js";
 
 export const CALL_OPTIONS = ["signal", "deadlineMs", "onRetry"];
@@ -24,6 +25,8 @@ const HEALTH_CHECK_MS = 400;
 const LAST_ATTEMPT_MS = 500;
 const BACKOFF_FIRST_MS = 100;
 const BACKOFF_MAX_MS = 2000;
+/** An urgent call must notice within its deadline that a restart has finished. */
+const URGENT_BACKOFF_MAX_MS = 200;
 /** How long a replica may wait for the session's writes before the client checks for a loss. */
 const SESSION_WAIT_SECONDS = 1;
 /** The longest poll. By default, nginx waits 60 s for a response and API Gateway about 30 s. */
@@ -39,11 +42,14 @@ const NOT_APPLIED = ["not_yet", "busy", "wrong_key", "too_many_waits", "no_right
 /** Sends requests: failover, retries, idempotency keys and the session. */
 export class Transport {
   session = new Session();
+  /** @type {Set<(path: string, body: string) => void>} Called after each write, even a failed one. */
+  writeObservers = new Set();
   /** @type {import("./local.js").Local | undefined} */
   #local;
   #urls;
   #options;
   #losses;
+  #outages;
   #keys = new KeySource();
   /**
    * Index of the URL in use. The client sticks to a replica until it fails, because that replica
@@ -60,6 +66,7 @@ export class Transport {
     this.feeds = new Feeds(this, this.#local);
     this.session.import(options.session || "");
     this.#losses = new LossDetector(this.#urls, this.session, options.lossTimeoutMs);
+    this.#outages = new OutageDetector(this.#urls);
   }
 
   parse(text) {
@@ -104,11 +111,13 @@ export class Transport {
     if (confirm !== undefined && !CONFIRMATIONS.includes(confirm)) {
       throw new TypeError(`confirm must be one of ${CONFIRMATIONS.join(", ")}`);
     }
+    if (options[URGENT] && this.#outages.isKnown) await this.#failUnlessRecovered();
     const wantsKey = request.write && (options.idempotencyKey ?? null) === null && this.#options.idempotency !== false;
     const own = wantsKey ? this.#keys.take() : undefined;
     const call = { ...request, body, confirm, headers: this.#headers(request, options, own?.key), inDoubt: false };
     call.isUrgent = options[URGENT];
     call.outage = request.write ? options[OUTAGE] : undefined;
+    call.storePercent = options[STORE_PERCENT];
     call.acceptIncomplete = options[ACCEPT_INCOMPLETE] ?? this.#options.acceptIncomplete;
     if (fresh) call.headers.set(FRESH_HEADER, fresh);
     try {
@@ -117,9 +126,25 @@ export class Transport {
       return response;
     } catch (cause) {
       if (cause instanceof DayflyError) throw explain(cause, call);
+      if (isControlFlow(cause)) throw cause;
       // For example an exception of `onRetry`. The caller must still learn that the write was sent.
       throw call.inDoubt ? explain(new DayflyError("client_error", String(cause), { cause }), call) : cause;
+    } finally {
+      if (request.write) for (const observe of this.writeObservers) observe(request.path, body ?? "");
     }
+  }
+
+  async #failUnlessRecovered() {
+    const probeAll = () => Promise.all(this.#urls.map((url) => this.#checkHealth(url, PROBE_TIMEOUT_MS)));
+    if (await this.#outages.hasEnded(probeAll)) return;
+    const cause = this.#outages.error;
+    throw new DayflyError("unreachable", `no replica is responding, so nothing was sent (${cause?.message})`, {
+      cause,
+    });
+  }
+
+  #checkHealth(url, limitMs, signal) {
+    return this.#attempt(url, { path: "/healthz", headers: this.#headers({}, {}) }, limitMs, 0, signal);
   }
 
   /**
@@ -139,8 +164,7 @@ export class Transport {
 
   async #isRunning(url, signal) {
     if (this.#local) return this.#local.timeLeftMs() > LAST_ATTEMPT_MS;
-    const request = { path: "/healthz", headers: this.#headers({}, {}) };
-    const { error, retry } = await this.#attempt(url, request, HEALTH_CHECK_MS, 0, signal);
+    const { error, retry } = await this.#checkHealth(url, HEALTH_CHECK_MS, signal);
     // The response need not be JSON.
     return !error || (!retry && error.status !== undefined);
   }
@@ -255,7 +279,8 @@ export class Transport {
       if (options[URGENT] && error.code === "busy" && rounds >= 1) break;
       const waiting = request.until && error.code === "not_yet";
       if (!waiting) onRetry?.(error);
-      const pauseMs = Number.isInteger(rounds) ? Math.max(0, Math.min(left(), backoffMs(waiting ? 1 : rounds))) : 0;
+      const longestMs = Math.min(left(), options[URGENT] ? URGENT_BACKOFF_MAX_MS : Infinity);
+      const pauseMs = Number.isInteger(rounds) ? Math.max(0, Math.min(longestMs, backoffMs(waiting ? 1 : rounds))) : 0;
       if (timing.now() + pauseMs + LAST_ATTEMPT_MS > functionEnd) break;
       if (pauseMs > 0) await sleep(pauseMs, signal);
       // Timers may fire a little early. An attempt that the deadline cuts short leaves a write in
@@ -339,6 +364,7 @@ export class Transport {
     try {
       if (typeof token === "function" && !signal?.aborted) token = await within(limitMs, signal, token());
     } catch (cause) {
+      if (isControlFlow(cause)) throw cause;
       if (!signal?.aborted) throw new DayflyError("no_token", `the token callback failed: ${cause}`, { cause });
     }
     if (signal?.aborted) throw aborted(signal);
@@ -350,13 +376,18 @@ export class Transport {
 
   /** Returns a response, or `{error, retry, inDoubt}`. The replica may delay it for `seconds`. */
   async #attempt(url, request, limitMs, seconds, signal) {
+    const began = timing.now();
+    const result = await this.#sendOnce(url, request, limitMs, seconds, signal);
+    if (!this.#local && !signal?.aborted) this.#outages.record(url, began, result.error);
+    return result;
+  }
+
+  async #sendOnce(url, request, limitMs, seconds, signal) {
     const closed = this.#local?.closedError();
     if (closed) return { error: closed, retry: false, inDoubt: false };
     // An embedded engine may lack AbortController.
     const controller = globalThis.AbortController ? new AbortController() : undefined;
-    const { prefer, confirm, outage } = request;
-    const preferences = [prefer, confirm && `confirm=${confirm}`, outage && `outage=${outage}`, `wait=${seconds}`];
-    request.headers.set("prefer", preferences.filter(Boolean).join(", "));
+    request.headers.set("prefer", preferences(request, seconds));
     /** @type {(base: object) => import("./names.js").Send} */
     const sender = (base) => (path) => this.#exchange(url, { ...base, path }, controller?.signal);
     try {
@@ -364,6 +395,7 @@ export class Transport {
       return await within(limitMs, signal, result);
     } catch (cause) {
       controller?.abort();
+      if (isControlFlow(cause)) throw cause;
       if (signal?.aborted) return { error: aborted(signal), retry: false, inDoubt: true };
       const code = cause instanceof DayflyError ? cause.code : "unreachable";
       const error = new DayflyError(code, `${url}: ${cause?.cause?.message || cause?.message}`, { cause });
@@ -426,6 +458,12 @@ export function segment(name) {
 /** @param {{method?: string, path: string, stream?: boolean, until?: boolean}} request */
 function isPlainRead({ method = "GET", path, stream, until }) {
   return (method === "GET" || path === "/v1/read") && !stream && !until;
+}
+
+function preferences({ prefer, confirm, outage, storePercent }, /** @type {number} */ wait) {
+  const named = Object.entries({ confirm, outage, "store-percent": storePercent, wait });
+  const given = named.filter(([, value]) => value !== undefined).map(([name, value]) => `${name}=${value}`);
+  return [prefer, ...given].filter(Boolean).join(", ");
 }
 
 /** Returns how many seconds a replica may delay its response. */

@@ -13,6 +13,8 @@ export const WITH_DEADLINES = Symbol.for("dayfly.withDeadlines");
 
 /** The key of an internal option, with which a write waits for a broker that works. */
 export const OUTAGE = Symbol.for("dayfly.outage");
+/** The key of an internal option, with which a write fails if the store is fuller than that. */
+export const STORE_PERCENT = Symbol.for("dayfly.storePercent");
 
 /** The default deadline of an urgent call, which leaves time to respond within two seconds. */
 export const URGENT_DEADLINE_MS = 1800;

@@ -10,3 +10,14 @@ export function install(db: Dayfly): KeyvStoreAdapter {
   OpenFeature.setProvider(new DayflyProvider(db, { fresh: "best-effort" }));
   return new KeyvDayfly(db);
 }
+
+declare module "dayfly" {
+  interface TypeOptions {
+    count: number;
+  }
+}
+
+export async function countersHaveTheChosenType(db: Dayfly): Promise<string> {
+  // @ts-expect-error: a number is not a string.
+  return db.gcounter("n").get();
+}

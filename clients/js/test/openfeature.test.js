@@ -39,7 +39,16 @@ test("the OpenFeature provider", async (t) => {
     }
     assert.equal((await flags.getStringDetails("dwflag", "")).errorCode, "TYPE_MISMATCH");
     assert.equal((await flags.getStringDetails("absent", "")).errorCode, "FLAG_NOT_FOUND");
-    assert.equal((await flags.getBooleanDetails("dwflag", true, { targetingKey: 7 })).errorCode, "INVALID_CONTEXT");
+    assert.equal((await flags.getBooleanDetails("dwflag", true, { targetingKey: 0.5 })).errorCode, "INVALID_CONTEXT");
+    const rollout = [{ percent: 100, value: "all" }];
+    await db.lwwregister("flags/ids").set({ value: "off", overrides: { 0: "zero" }, rollout });
+    const results = await Promise.all(
+      [0, 1n, undefined].map((it) => flags.getStringDetails("ids", "", { targetingKey: it })),
+    );
+    assert.deepEqual(
+      results.map((it) => `${it.value} ${it.variant}`),
+      ["zero override", "all rollout-1", "off default"],
+    );
     assert.throws(() => new DayflyProvider(server.url), /needs a client/);
   });
 
@@ -74,10 +83,43 @@ test("the OpenFeature provider", async (t) => {
     assert.deepEqual([warn.mock.callCount(), [...tokens]], [1, [undefined]]);
   });
 
-  await t.test("returns the default while the database is down", async () => {
-    const flags = await use({ deadlineMs: 200 });
+  await t.test("evaluates from its watch, but never hides an own write", async (t) => {
+    const counted = t.mock.fn(fetch);
+    const client = new Dayfly(server.url, { ...LONG_TIMEOUTS, fetch: counted });
+    await OpenFeature.setProviderAndWait(new DayflyProvider(client, { prefix: "live/" }));
+    const flags = OpenFeature.getClient();
+    for (let value = 0; value < 20; value++) {
+      await client.lwwregister("live/n").set(value);
+      assert.equal(await flags.getNumberValue("n", -1), value);
+    }
+    await eventually(async () => {
+      await client.gcounter("unrelated").increment();
+      counted.mock.resetCalls();
+      assert.deepEqual([await flags.getNumberValue("n", -1), counted.mock.callCount()], [19, 0]);
+    });
+  });
+
+  await t.test("keeps the last values while the database is down, and reports its state", async (t) => {
+    await db.lwwregister("flags/payments").set(false);
+    const [watching, reading] = await Promise.all(
+      [true, false].map(async (watch) => {
+        await OpenFeature.setProviderAndWait(`${watch}`, new DayflyProvider(db, { watch, deadlineMs: 2000 }));
+        return OpenFeature.getClient(`${watch}`);
+      }),
+    );
+    assert.equal(await reading.getBooleanValue("payments", true), false);
     await server.kill();
-    const { value, errorCode } = await flags.getNumberDetails("any", 3);
-    assert.deepEqual([value, errorCode], [3, "GENERAL"]);
+    await eventually(() => assert.equal(watching.providerStatus, "STALE"));
+    for (const flags of [watching, reading]) {
+      const { value, reason } = await flags.getBooleanDetails("payments", true);
+      assert.deepEqual([value, reason, flags.providerStatus], [false, "STALE", "STALE"]);
+      assert.equal((await flags.getNumberDetails("any", 3)).errorCode, "GENERAL");
+    }
+    await assert.rejects(OpenFeature.setProviderAndWait("late", new DayflyProvider(db, { deadlineMs: 2000 })));
+    const late = OpenFeature.getClient("late");
+    assert.equal(late.providerStatus, "ERROR");
+    await up(t, "--replicas", "1", "--listen", new URL(server.url).host);
+    await eventually(() => assert.deepEqual([watching.providerStatus, late.providerStatus], ["READY", "READY"]));
+    await OpenFeature.close();
   });
 });

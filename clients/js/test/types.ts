@@ -33,3 +33,14 @@ await db.gcounter("n").decrement();
 await db.batch([{ type: "gset", key: "s", remove: [1] }]);
 // @ts-expect-error: a register may be absent
 (await db.lwwregister<string>("r").get()) satisfies string;
+
+interface Cart {
+  pears?: { pncounter: number };
+  coupon?: { lwwregister: string };
+}
+const cart = db.map<Cart>("cart");
+(await cart.update({ pears: { type: "pncounter", increment: 1 } })).pears?.pncounter satisfies number | undefined;
+// @ts-expect-error: the field has another type.
+await cart.update({ coupon: { type: "gcounter", increment: 1 } });
+// @ts-expect-error: there is no such field.
+await cart.remove(["plums"]);

@@ -178,7 +178,7 @@ test("the declarations list exactly the documented settings", () => {
   assert.deepEqual(declared.sort(), documented.sort());
 });
 
-for (const page of ["docs/guides/redis.md", "docs/guides/embedded.md", "hosts/node/README.md"]) {
+for (const page of ["README.md", "docs/guides/redis.md", "docs/guides/embedded.md", "hosts/node/README.md"]) {
   test(`the examples in ${page} return the documented values`, async () => {
     const blocks = Array.from(readDocs(page).matchAll(/^```js\n(.*?)^```/gms), ([, block]) => block);
     const code = (page.endsWith("redis.md") ? blocks.join("") : blocks[0])

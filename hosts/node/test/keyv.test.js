@@ -1,6 +1,7 @@
 // Keyv's own test suite for adapters, and further cases, with the adapters of both packages.
 
 import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
 import { after, afterEach, beforeEach, describe, it } from "node:test";
 import keyvTestSuite, { keyvIteratorTests } from "@keyv/test-suite";
 import { KeyvDayfly } from "dayfly-embedded/keyv";
@@ -29,7 +30,8 @@ async function runWithoutRaces(t, /** @type {Function} */ body) {
 const runner = { beforeEach, afterEach, it: (name, body) => it(name, (t) => runWithoutRaces(t, body)) };
 
 const db = await open({ after }, { deadlineMs: TEST_TIMEOUT_MS });
-const client = new Client(await db.listen(0), { deadlineMs: TEST_TIMEOUT_MS });
+const url = await db.listen(0);
+const client = new Client(url, { deadlineMs: TEST_TIMEOUT_MS });
 
 for (const [name, store] of Object.entries({
   embedded: (options) => new KeyvDayfly(db, options),
@@ -64,6 +66,41 @@ for (const [name, store] of Object.entries({
         await keyv.clear();
         assert.deepEqual([await db.count({ prefix }), await other.get("k")], [1, 3]);
       });
+
+      it(`compresses a large value, and reports one that cannot fit in Keyv ${version}`, async () => {
+        const keyv = new Keyv(store({ prefix: `large-${name}-${version}/` }), { throwOnErrors: true });
+        const page = Array.from({ length: 5000 }, (_, n) => `<li class="é"><a href="/p/${n}">${n * n}</a></li>`).join(
+          "",
+        );
+        const entries = Object.entries({ page, noise: randomBytes(70_000).toString("hex"), small: "" });
+        assert.deepEqual(await keyv.setMany(entries.map(([key, value]) => ({ key, value }))), [true, false, true]);
+        assert.deepEqual([await keyv.get("page"), await keyv.getMany(["page"])], [page, [page]]);
+      });
     }
   });
 }
+
+it("sends bulk calls in batches", async (t) => {
+  const counted = t.mock.fn(fetch);
+  const keyv = new Keyv5(new ClientAdapter(new Client(url, { deadlineMs: TEST_TIMEOUT_MS, fetch: counted })));
+  const keys = Array.from({ length: 3200 }, (_, n) => `k${n}`);
+  assert.equal((await keyv.setMany(keys.map((key) => ({ key, value: 1 })))).filter(Boolean).length, keys.length);
+  assert.equal(await keyv.deleteMany(keys), true);
+  assert(counted.mock.callCount() < 150);
+});
+
+it("evicts only entries with a TTL, and leaves room for other data", async (t) => {
+  const small = await open(t, { storeMib: 1, deadlineMs: TEST_TIMEOUT_MS });
+  const keyv = new Keyv5(new KeyvDayfly(small), { throwOnErrors: true });
+  const fill = async (ttl) => {
+    for (let n = 0; n < 300; n++) {
+      await keyv.set(`${ttl}-${n}`, "x".repeat(8000), ttl);
+      assert((await small.status()).usage.data < 0.85 * 2 ** 20);
+    }
+  };
+  await keyv.set("kept", 1);
+  await fill(3_600_000);
+  await assert.rejects(fill(undefined), /too full for cache entries/);
+  assert.equal(await keyv.get("kept"), 1);
+  await small.lwwregister("session").set("x".repeat(60_000));
+});

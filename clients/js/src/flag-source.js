@@ -1,0 +1,180 @@
+// Supplies a provider's flags: from a watch, from a read, or else their last known definitions. The
+// Python client has the same rules in `_flag_source.py`.
+
+import { ON_WRITE, WITHOUT_SESSION } from "./database.js";
+import { DayflyError } from "./error.js";
+import { FLAG_TYPES } from "./flag-rules.js";
+import { stringify } from "./json.js";
+import { sleep } from "./time.js";
+import { URGENT_DEADLINE_MS, urgent } from "./urgent.js";
+
+/** The pause between listings while a watch is rejected or cannot cover all flags. */
+const POLL_MS = 5000;
+/** The same while the database is unreachable. */
+const RECOVERY_MS = 1000;
+const PAGE_SIZE = 1000;
+
+/**
+ * @typedef {"ready" | "stale" | "error"} FlagStatus
+ * @typedef {{changed: (names: string[]) => void, status: (status: FlagStatus, message: string) => void}} FlagListener
+ */
+
+export class FlagSource {
+  #db;
+  #prefix;
+  #read;
+  #listener;
+  #stop = new AbortController();
+  /** @type {FlagStatus} */
+  #status = "ready";
+  /** @type {Map<string, string> | undefined} The JSON text of each flag, by its name. */
+  #listed;
+  /** @type {Map<string, string | undefined>} The results of the reads since that listing. */
+  #lastRead = new Map();
+  /** Whether a watch keeps the listing current. */
+  #isLive = false;
+  /**
+   * Once the client has written a flag, the names for which the listing has since agreed with a read.
+   * @type {Set<string> | undefined}
+   */
+  #verified;
+
+  /**
+   * @param {import("../index.js").Dayfly} db
+   * @param {string} prefix
+   * @param {import("../index.js").ReadOptions} read
+   * @param {FlagListener} listener
+   */
+  constructor(db, prefix, read, listener) {
+    [this.#db, this.#prefix, this.#read, this.#listener] = [db, prefix, read, listener];
+  }
+
+  /** Lists the flags and starts to watch. Rejects if the database is unreachable, but keeps trying. */
+  async start(/** @type {boolean} */ mayServeWatch) {
+    this.stop();
+    const { signal } = (this.#stop = new AbortController());
+    if (mayServeWatch) this.#db[ON_WRITE](this.#prefix, () => (this.#verified = new Set()), signal);
+    const failure = await this.#list(signal).then(
+      (entries) => void (this.#listed = this.#texts(entries)),
+      (error) => (isOutage(error) ? error : undefined),
+    );
+    // The SDK itself reports the result of an initialization.
+    this.#status = failure ? "error" : "ready";
+    void this.#run(mayServeWatch, signal);
+    if (failure) throw failure;
+  }
+
+  stop() {
+    this.#stop.abort();
+    this.#isLive = false;
+  }
+
+  /** Returns the JSON text of a flag, which is undefined if it does not exist. */
+  async get(/** @type {string} */ name) {
+    const verified = this.#verified;
+    if (this.#isLive && (verified?.has(name) ?? true)) return { text: this.#listed?.get(name), isStale: false };
+    try {
+      const keys = FLAG_TYPES.map((type) => ({ type, key: this.#prefix + name }));
+      const value = (await this.#db.read(keys, urgent(this.#read))).values.find((it) => it !== undefined);
+      return {
+        text: this.#noteRead(name, value === undefined ? undefined : stringify(value), verified),
+        isStale: false,
+      };
+    } catch (error) {
+      this.#noteFailure(error);
+      const text = this.#lastRead.has(name) ? this.#lastRead.get(name) : this.#listed?.get(name);
+      if (text === undefined) throw error;
+      return { text, isStale: true };
+    }
+  }
+
+  /** @type {(name: string, text: string | undefined, verified: Set<string> | undefined) => string | undefined} */
+  #noteRead(name, text, verified) {
+    const listed = this.#listed?.get(name);
+    if (text === listed) this.#lastRead.delete(name);
+    else this.#lastRead.set(name, text);
+    if (text === listed && text !== undefined) verified?.add(name);
+    this.#setStatus("ready");
+    return text;
+  }
+
+  #noteFailure(/** @type {any} */ error) {
+    if (isOutage(error)) this.#setStatus(this.#listed || this.#lastRead.size > 0 ? "stale" : "error", error.message);
+  }
+
+  #setStatus(/** @type {FlagStatus} */ status, message = "") {
+    const before = this.#status;
+    this.#status = status;
+    if (status !== before) this.#listener.status(status, message);
+  }
+
+  async #run(/** @type {boolean} */ mayServeWatch, /** @type {AbortSignal} */ signal) {
+    for (let hasWarned = false; !signal.aborted;) {
+      const failure = await this.#follow(mayServeWatch, signal).catch((error) => error);
+      if (signal.aborted || !failure || failure.code === "closed") return;
+      this.#isLive = false;
+      const isRejected = failure instanceof Error && !isOutage(failure);
+      if (isRejected && !hasWarned)
+        console.warn(`dayfly: cannot watch feature flags, and will poll: ${failure.message}`);
+      hasWarned ||= isRejected;
+      await this.#list(signal).then(
+        (entries) => this.#update(entries),
+        (error) => this.#noteFailure(error),
+      );
+      await sleep(isOutage(failure) ? RECOVERY_MS : POLL_MS, signal);
+    }
+  }
+
+  /** Watches until that fails or ends. Returns true if there are too many flags to watch. */
+  async #follow(/** @type {boolean} */ mayServeWatch, /** @type {AbortSignal} */ signal) {
+    const options = { signal, deadlineMs: this.#read.deadlineMs ?? URGENT_DEADLINE_MS };
+    for await (const { values, next } of this.#sessionless().watch(
+      { prefix: this.#prefix, limit: PAGE_SIZE },
+      options,
+    )) {
+      if (next) return true;
+      this.#isLive = mayServeWatch;
+      this.#update(values);
+    }
+    // The provider or the database was closed.
+    if (!signal.aborted) this.#isLive = false;
+    return false;
+  }
+
+  /** A loss is reported once per session, and the application must be the one to see it. */
+  #sessionless() {
+    return /** @type {import("../index.js").Dayfly} */ (this.#db[WITHOUT_SESSION]?.() ?? this.#db);
+  }
+
+  async #list(/** @type {AbortSignal} */ signal) {
+    const entries = [];
+    const filter = { prefix: this.#prefix, limit: PAGE_SIZE };
+    const options = urgent({ signal, deadlineMs: this.#read.deadlineMs });
+    for await (const entry of this.#sessionless().list(filter, options)) entries.push(entry);
+    return entries;
+  }
+
+  #update(/** @type {import("../index.js").Entry[]} */ entries) {
+    const [before, after] = [this.#listed ?? new Map(), this.#texts(entries)];
+    this.#listed = after;
+    this.#lastRead.clear();
+    this.#setStatus("ready");
+    const names = [...new Set([...before.keys(), ...after.keys()])].filter((it) => before.get(it) !== after.get(it));
+    if (names.length > 0) this.#listener.changed(names);
+  }
+
+  #texts(/** @type {import("../index.js").Entry[]} */ entries) {
+    const texts = new Map();
+    for (const type of [...FLAG_TYPES].reverse()) {
+      for (const { key, value } of entries.filter((entry) => entry.type === type)) {
+        texts.set(key.slice(this.#prefix.length), stringify(value));
+      }
+    }
+    return texts;
+  }
+}
+
+/** Returns whether an error concerns the whole database, and not one request or its caller. */
+function isOutage(/** @type {unknown} */ error) {
+  return error instanceof DayflyError && !["aborted", "closed"].includes(error.code) && (error.status ?? 500) >= 500;
+}
