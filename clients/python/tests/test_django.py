@@ -5,17 +5,13 @@ from collections.abc import Iterator
 from datetime import datetime, timezone
 
 import pytest
-from django.conf import settings
 from django.contrib.sessions.backends.base import CreateError, UpdateError
 from django.contrib.sessions.middleware import SessionMiddleware
 from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest, HttpResponse
 from django.test import RequestFactory, override_settings
-from nodes import TEST_TIMEOUT
 
 from dayfly.django import SessionStore
-
-settings.configure(SECRET_KEY="test", SESSION_ENGINE="dayfly.django", DAYFLY_OPTIONS={"deadline": TEST_TIMEOUT})
 
 
 @pytest.fixture(autouse=True)
@@ -44,6 +40,24 @@ def test_a_visitor_gets_a_new_key_and_keeps_it(cookie: str) -> None:
         assert int(response.content) == visits
         assert (response.cookies["sessionid"].value == cookie) == (visits > 1)
         cookie = response.cookies["sessionid"].value
+
+
+@pytest.mark.parametrize("saves_every_request", [False, True])
+def test_a_cookie_survives_a_replica_that_cannot_know_its_session(saves_every_request: bool) -> None:
+    def view(request: HttpRequest) -> HttpResponse:
+        request.session.update(request.GET.dict()) if request.GET else request.session.get("user")
+        return HttpResponse()
+
+    def cookie_after(path: str) -> str:
+        response = SessionMiddleware(view)(RequestFactory().get(path, HTTP_COOKIE="sessionid=made-elsewhere"))
+        assert isinstance(response, HttpResponse)
+        return response.cookies["sessionid"].value if response.cookies else "made-elsewhere"
+
+    # As in an outage, the read is not fresh.
+    with override_settings(DAYFLY_SESSION_OPTIONS={"fresh": False}, SESSION_SAVE_EVERY_REQUEST=saves_every_request):
+        assert cookie_after("/") == "made-elsewhere"
+        assert len(cookie_after("/?user=anna")) == 32
+    assert cookie_after("/") == ""
 
 
 def test_a_save_cannot_undo_a_logout(session: SessionStore) -> None:

@@ -2,10 +2,12 @@
 
 from datetime import timedelta
 
+import flask
 import httpx
 import pytest
 from flask import Flask
 from flask.testing import FlaskClient
+from flask_socketio import SocketIO  # type: ignore[import-untyped]
 from guides import run_guide
 
 from dayfly import Client
@@ -103,3 +105,29 @@ def test_only_changed_data_is_written(browser: FlaskClient) -> None:
             writer["cart"].append(1)
     with browser.session_transaction() as session:
         assert session["cart"] == [1]
+
+
+def test_a_socketio_event_keeps_the_id_because_it_cannot_set_a_cookie(browser: FlaskClient) -> None:
+    server, before = SocketIO(browser.application, manage_session=False, async_mode="threading"), sid(browser)
+    server.on_event("switch", lambda: flask.session.update(_user_id="ben"))
+    server.on_event("clear", lambda: flask.session.clear())
+    socket = server.test_client(browser.application, flask_test_client=browser)
+    socket.emit("switch")
+    with browser.session_transaction() as session:
+        assert dict(session) == {"_user_id": "ben", "tagged": (1, b"2")}
+    assert sid(browser) == before
+    socket.emit("clear")
+    with browser.session_transaction() as session:
+        assert not session
+
+
+def test_a_logout_is_recorded_by_a_replica_that_cannot_know_the_session(db: Client) -> None:
+    app = Flask(__name__)
+    # As in an outage, the read is not fresh.
+    app.session_interface = SessionInterface(db, fresh=False)
+    browser = app.test_client()
+    browser.set_cookie("session", "made-elsewhere")
+    with browser.session_transaction() as session:
+        session.clear()
+    flag = db.dwflag("flask-session/made-elsewhere").read()
+    assert flag.exists and not flag.value

@@ -4,16 +4,20 @@ import asyncio
 import json
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 from queue import SimpleQueue
 
+import httpx
 import pytest
 from guides import ROOT, run_guide
-from nodes import TEST_TIMEOUT, wait_for
+from nodes import TEST_TIMEOUT, serve, wait_for
 from openfeature import api
 from openfeature.client import OpenFeatureClient
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.event import ProviderEvent
-from openfeature.exception import ErrorCode
+from openfeature.exception import ErrorCode, GeneralError
+from openfeature.flag_evaluation import Reason
+from openfeature.provider import ProviderStatus
 
 from dayfly import Client, op
 from dayfly.openfeature import DayflyProvider
@@ -56,7 +60,7 @@ def test_types(db: Client, flags: OpenFeatureClient) -> None:
 
 @pytest.mark.parametrize("others", [1, 1001])
 def test_change_events(db: Client, flags: OpenFeatureClient, monkeypatch: pytest.MonkeyPatch, others: int) -> None:
-    monkeypatch.setattr("dayfly._flag_changes._POLL_SECONDS", 0.1 if others > 1 else 2 * TEST_TIMEOUT)
+    monkeypatch.setattr("dayfly._flag_source._POLL_SECONDS", 0.1 if others > 1 else 2 * TEST_TIMEOUT)
     prefix, events = f"events{others}/", SimpleQueue[list[str] | None]()
     existing = [op.ewflag(f"{prefix}{number}") for number in range(others)]
     db.batch(flag.enable() for flag in existing)
@@ -67,6 +71,62 @@ def test_change_events(db: Client, flags: OpenFeatureClient, monkeypatch: pytest
         db.batch([change])
         assert events.get(timeout=TEST_TIMEOUT) == ["last"]
     db.batch(flag.delete() for flag in existing)
+
+
+def test_integer_ids_and_variants(db: Client, flags: OpenFeatureClient) -> None:
+    api.set_provider_and_wait(DayflyProvider(db))
+    rollout = [{"percent": 0, "value": "none"}, {"percent": 100, "value": "all"}]
+    db.lwwregister("flags/ids").set({"value": "off", "overrides": {"7": "seven"}, "rollout": rollout})
+    results = [flags.get_string_details("ids", "", EvaluationContext(id)) for id in (7, 1, None)]  # type: ignore[arg-type]
+    assert [(it.value, it.variant) for it in results] == [
+        ("seven", "override"),
+        ("all", "rollout-2"),
+        ("off", "default"),
+    ]
+
+
+def test_a_watch_replaces_requests_but_never_hides_an_own_write(urls: list[str], flags: OpenFeatureClient) -> None:
+    paths = list[str]()
+    with httpx.Client(event_hooks={"request": [lambda request: paths.append(request.url.path)]}) as http:
+        db = Client(urls, http=http, deadline=TEST_TIMEOUT)
+        api.set_provider_and_wait(DayflyProvider(db, prefix="live/"))
+
+        def needs_no_request() -> bool:
+            db.gcounter("unrelated").increment()
+            paths.clear()
+            return flags.get_integer_value("n", -1) == 19 and not paths
+
+        for value in range(20):
+            db.lwwregister("live/n").set(value)
+            assert flags.get_integer_value("n", -1) == value
+        wait_for(needs_no_request)
+        api.shutdown()
+
+
+@pytest.mark.parametrize("watch", [True, False])
+def test_flags_outlast_an_outage(flags: OpenFeatureClient, tmp_path: Path, watch: bool) -> None:
+    command = ("up", "--replicas", "1", "--data", str(tmp_path), "--confirm", "stored")
+    with serve(*command) as server:
+        db = Client(server.url, deadline=3)
+        db.with_session().lwwregister("flags/payments").set(False)
+        api.set_provider_and_wait(DayflyProvider(db, watch=watch))
+        assert not flags.get_boolean_value("payments", True)
+
+    def is_stale() -> bool:
+        details = flags.get_boolean_details("payments", True)
+        assert not details.value
+        return details.reason == Reason.STALE
+
+    wait_for(is_stale)
+    assert flags.get_provider_status() == ProviderStatus.STALE
+    with pytest.raises(GeneralError, match="cannot load"):
+        api.set_provider_and_wait(DayflyProvider(db), "late")
+    assert api.get_client("late").get_provider_status() == ProviderStatus.ERROR
+    with serve(*command, listen=server.url.removeprefix("http://")), db:
+        wait_for(lambda: not is_stale())
+        wait_for(lambda: api.get_client("late").get_provider_status() == ProviderStatus.READY)
+        assert flags.get_provider_status() == ProviderStatus.READY
+        api.shutdown()
 
 
 def test_nothing_is_watched_or_cached_on_lambda(

@@ -15,6 +15,7 @@ from ._drivers import Acquire, Open, Plan, Receive, Resolve, Response
 from ._held_hits import HeldHits
 from ._keys import KeySource
 from ._names import PROBE_TYPE, UNSAFE_PATH, query_form
+from ._outage import OutageDetector
 from ._values import Fresh, check_fresh
 
 EVENTS = "text/event-stream"
@@ -98,6 +99,11 @@ class Failure:
     time_left: float | None = None
 
     @property
+    def is_silence(self) -> bool:
+        """Whether the attempt got no response, or only a proxy's error."""
+        return self.code is None and self.replica is None and (self.status or 500) >= 500
+
+    @property
     def is_unknown_route(self) -> bool:
         # Servers require the admin right for unknown paths.
         return self.code == "no_such_path" or (self.code == "forbidden" and 'admin for "/v1/' in self.message)
@@ -123,11 +129,15 @@ class Cluster:
     preferred: int = field(default=0, init=False)
     keys: KeySource = field(default_factory=KeySource, init=False, repr=False)
     held_hits: HeldHits = field(default_factory=HeldHits, init=False, repr=False)
+    outages: OutageDetector = field(init=False, repr=False)
+    # Callbacks for the writes that may concern a prefix, even failed ones, each with its prefix.
+    write_observers: dict[Callable[[], None], str] = field(default_factory=dict, init=False, repr=False)
 
     def __post_init__(self) -> None:
         self.urls = [_base_url(url) for url in ([self.urls] if isinstance(self.urls, str) else self.urls)]
         if not self.urls:
             raise ValueError("at least one URL is required")
+        self.outages = OutageDetector(len(self.urls))
         for name in ("timeout", "deadline", "silence"):
             check_seconds(name, getattr(self, name))
         check_fresh(self.fresh)
@@ -156,6 +166,17 @@ class Cluster:
 
         The body of a stream is left unread.
         """
+        began = time.monotonic()
+        outcome = yield from self._send_named(index, request, headers, limit)
+        if request.base is None and isinstance(outcome, Failure) and outcome.is_silence:
+            self.outages.record_silence(index, began, f"{self.urls[index]}: {outcome.message}")
+        elif request.base is None:
+            self.outages.record_response()
+        return outcome
+
+    def _send_named(
+        self, index: int, request: Request, headers: dict[str, str], limit: float
+    ) -> Plan[Success | Failure]:
         base, named = request.base or self.urls[index], query_form(request.path)
         outcome = yield from self._send(base, named or request.path, request, headers, limit)
         if not (named and isinstance(outcome, Failure) and outcome.is_unknown_route):
@@ -173,9 +194,9 @@ class Cluster:
             return outcome
         return Failure(UNSAFE_PATH, 400, "bad_key", is_transient=False)
 
-    def is_running(self, index: int) -> Plan[bool]:
+    def is_running(self, index: int, limit: float = _HEALTH_CHECK_SECONDS) -> Plan[bool]:
         """Returns whether the replica responds promptly to a request that needs no broker."""
-        outcome = yield from self.attempt(index, Request("GET", "/healthz"), {}, _HEALTH_CHECK_SECONDS)
+        outcome = yield from self.attempt(index, Request("GET", "/healthz"), {}, limit)
         # The response need not be JSON.
         return isinstance(outcome, Success) or (outcome.status or 500) < 500
 

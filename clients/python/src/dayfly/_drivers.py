@@ -8,6 +8,7 @@ finishes.
 import asyncio
 import inspect
 import os
+import threading
 import time
 from collections.abc import AsyncGenerator, Callable, Generator, Sequence
 from contextlib import suppress
@@ -47,6 +48,13 @@ class Sleep:
 
 
 @dataclass
+class Spawn:
+    """Runs another plan in the background. It must end soon, and raise nothing."""
+
+    plan: "Plan[None]"
+
+
+@dataclass
 class Resolve:
     """Results in the return value of a user's callback, awaited if necessary."""
 
@@ -60,7 +68,7 @@ class Emit(Generic[T]):
     value: T
 
 
-Effect: TypeAlias = Acquire | Open | Receive | Sleep | Resolve
+Effect: TypeAlias = Acquire | Open | Receive | Sleep | Spawn | Resolve
 Plan: TypeAlias = Generator[Effect, Any, T]
 StreamPlan: TypeAlias = Generator[Effect | Emit[T], Any, None]
 
@@ -178,6 +186,8 @@ class Blocking:
                             result = next(opened.chunks(), None)
                         case Sleep(seconds):
                             time.sleep(seconds)
+                        case Spawn(other):
+                            threading.Thread(target=self.run, args=(other,), name="dayfly-probe", daemon=True).start()
                         case Resolve(callback):
                             result = callback()
                 except Exception as raised:
@@ -207,7 +217,7 @@ class Asyncio:
             await closer.aclose()
 
     def spawn(self, plan: Plan[None]) -> asyncio.Task[None]:
-        """Runs the plan of a watch in the background. Closing the watch must cancel the task."""
+        """Runs a plan in the background. If it is a watch's, closing the watch must cancel the task."""
         task = asyncio.create_task(self.run(plan), name="dayfly-watch")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -239,6 +249,8 @@ class Asyncio:
                             result = await anext(opened.chunks(), None)
                         case Sleep(seconds):
                             await asyncio.sleep(seconds)
+                        case Spawn(other):
+                            self.spawn(other)
                         case Resolve(callback):
                             value = callback()
                             result = await value if inspect.isawaitable(value) else value

@@ -2,15 +2,21 @@
 
 import hashlib
 import math
-from typing import Any
+from typing import Any, NamedTuple
 
 _BUCKETS = 10_000
 
 
-def evaluate(name: str, stored: Any, targeting_key: str | None) -> tuple[Any, str]:
-    """Returns the value and OpenFeature's reason. Raises ValueError for an invalid definition."""
+class Resolution(NamedTuple):
+    value: Any
+    reason: str
+    variant: str = "default"
+
+
+def evaluate(name: str, stored: Any, targeting_key: str | None) -> Resolution:
+    """Raises ValueError for an invalid definition."""
     if not (isinstance(stored, dict) and "value" in stored):
-        return stored, "STATIC"
+        return Resolution(stored, "STATIC")
     if unknown := stored.keys() - {"value", "overrides", "rollout"}:
         raise ValueError(f"a definition has only value, overrides and rollout, not {min(unknown)!r}")
     overrides, shares = stored.get("overrides", {}), _shares(stored.get("rollout", []))
@@ -18,13 +24,13 @@ def evaluate(name: str, stored: Any, targeting_key: str | None) -> tuple[Any, st
         raise ValueError("overrides must be an object that maps targeting keys to values")
     if targeting_key:
         if targeting_key in overrides:
-            return overrides[targeting_key], "TARGETING_MATCH"
+            return Resolution(overrides[targeting_key], "TARGETING_MATCH", "override")
         digest = hashlib.sha256(f"{name}\0{targeting_key}".encode()).digest()
         bucket = int.from_bytes(digest[:4], "big") % _BUCKETS
-        for end, value in shares:
+        for number, (end, value) in enumerate(shares, 1):
             if bucket < end:
-                return value, "SPLIT"
-    return stored["value"], "DEFAULT" if overrides or shares else "STATIC"
+                return Resolution(value, "SPLIT", f"rollout-{number}")
+    return Resolution(stored["value"], "DEFAULT" if overrides or shares else "STATIC")
 
 
 def _shares(rollout: object) -> list[tuple[int, Any]]:

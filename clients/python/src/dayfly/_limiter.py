@@ -4,7 +4,7 @@ import hashlib
 import math
 import time
 from abc import ABC, abstractmethod
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Literal
 
 from ._cluster import Request, check_seconds
@@ -177,7 +177,7 @@ class Limiter(Bound[M]):
             raise ValueError(f'algorithm must be "fixed" or "sliding", not {algorithm!r}')
         _check_positive("limit", limit)
         check_seconds("window", window)
-        self._mode, self._requester = owner._mode, owner._requester
+        self._mode, self._requester = owner._mode, replace(owner._requester, is_lenient=True)
         self._name, self._limit, self._algorithm = name, limit, algorithm
         self._window_ms = max(1, round(window * 1000))
 

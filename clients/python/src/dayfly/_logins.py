@@ -6,6 +6,7 @@ write it again. The flag can, because only `create` enables it.
 """
 
 import time
+from dataclasses import dataclass
 from typing import Any, Literal
 
 from ._client import Client, check_integration
@@ -13,17 +14,23 @@ from ._cluster import Request
 from ._errors import Refused, Unavailable
 from ._handles import NAME_BYTES_MAX, op
 from ._retries import FRESH
-from ._values import Fresh, Operation, RequestOptions, as_batch, to_json
+from ._values import TTL_SECONDS_MAX, Fresh, Operation, RequestOptions, as_batch, to_json
 
 Outage = Literal["accept", "fail"]
 # How long a logout is recorded: the default retention, for which a replica may lag.
 _LOGOUT_SECONDS = 7200
-# The server rejects a TTL of more than 100 years.
-_TTL_SECONDS_MAX = 100 * 365 * 86_400
 # How long a read that is not fresh waits for an unknown session, which may still be replicating.
 _WAIT_SECONDS = 0.25
 _POLL_SECONDS = 0.025
 _BEST_EFFORT: RequestOptions = {"confirm": "best-effort"}
+
+
+@dataclass(frozen=True)
+class Lookup:
+    # The text of a valid session.
+    text: str | None
+    # Whether the session is unknown here, but another replica may have it.
+    is_undecided: bool
 
 
 class Logins:
@@ -37,11 +44,14 @@ class Logins:
 
     def load(self, id: str) -> str | None:
         """Returns the text of a valid session. The id may be any text from a cookie."""
+        return self.find(id).text
+
+    def find(self, id: str) -> Lookup:
         end = time.monotonic() + _WAIT_SECONDS
         while True:
             (is_valid, text), is_fresh = self._read(id, "dwflag", "lwwregister")
             if is_valid is not None or is_fresh or time.monotonic() >= end:
-                return text if is_valid and isinstance(text, str) else None
+                return Lookup(text if is_valid and isinstance(text, str) else None, is_valid is None and not is_fresh)
             time.sleep(_POLL_SECONDS)
 
     def validity(self, id: str, fresh: Fresh | None = None) -> bool | None:
@@ -51,7 +61,7 @@ class Logins:
 
     def create(self, id: str, text: str, seconds: float) -> None:
         """Starts a session. The id must never have been used."""
-        key, ttl = self._prefix + id, min(seconds, _TTL_SECONDS_MAX)
+        key, ttl = self._prefix + id, min(seconds, TTL_SECONDS_MAX)
         if ttl > 0:
             data = op.lwwregister(key).set(text, expires_in=ttl)
             self._write(self._outage, data, op.dwflag(key).enable(expires_in=ttl))
@@ -61,7 +71,7 @@ class Logins:
         # A local read is enough, because the write cannot undo a logout that the replica has missed.
         if not self.validity(id, fresh=False) and self.load(id) is None:
             return False
-        key, ttl = self._prefix + id, min(seconds, _TTL_SECONDS_MAX)
+        key, ttl = self._prefix + id, min(seconds, TTL_SECONDS_MAX)
         if ttl <= 0:
             self.destroy(id)
             return True

@@ -6,6 +6,7 @@ in the event loop that opened it.
 
 import asyncio
 import os
+import ssl
 from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import dataclass
 from typing import Generic, TypeVar
@@ -35,7 +36,15 @@ def abandon(inherited: object) -> None:
 def default_factory(kind: Callable[..., Http], urls: Sequence[str]) -> Callable[[], Http]:
     """Returns a factory of httpx clients. They share the certificates, which load slowly."""
     context = tls_context()
-    return lambda: kind(limits=_LIMITS, verify=context, **proxy_options(urls))
+
+    def create() -> Http:
+        nonlocal context
+        # gevent replaces the class, in a preloading server only after the fork.
+        if type(context) is not ssl.SSLContext:
+            context = tls_context()
+        return kind(limits=_LIMITS, verify=context, **proxy_options(urls))
+
+    return create
 
 
 @dataclass

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Generic, get_args
+from urllib.parse import unquote
 
 from ._cluster import Cluster, Failure, Request, Success
 from ._drivers import Plan, Sleep, T
@@ -35,6 +36,8 @@ _URGENT_ATTEMPT_SHARE = 0.7
 _SLOW_BROKER_SECONDS = 11
 # An attempt needs this much of a function's remaining time.
 _LAST_ATTEMPT_SECONDS = 0.5
+# An urgent request must notice within its deadline that a restart has finished.
+_URGENT_BACKOFF_SECONDS_MAX = 0.2
 _NOT_FRESH = 'this server is too old for fresh reads: upgrade it, or use fresh="best-effort"'
 _LOST = "earlier writes of this session appear to be lost, and the session no longer waits for them"
 
@@ -47,6 +50,7 @@ class Requester:
     session: Session
     losses: LossDetector
     fresh: Fresh = False
+    # Whether requests wait only once for the session's missing writes.
     is_lenient: bool = False
     feeds: "set[Feed]" = field(default_factory=set, init=False, repr=False)
 
@@ -92,9 +96,16 @@ class Requester:
             if request.in_doubt and not isinstance(error, OutcomeUnknown):
                 raise _unknown(request, repr(error)) from error
             raise
+        finally:
+            self._report_write(request)
         if own and _RETRY not in request.headers:
             self.cluster.keys.release(own)
         return response
+
+    def _report_write(self, request: Request) -> None:
+        for observe, prefix in list(self.cluster.write_observers.items()):
+            if prefix in unquote(request.path) or to_json(prefix)[1:-1] in (request.body or ""):
+                observe()
 
     def _send_write(self, request: Request, may_drop_key: bool) -> Plan[Success]:
         while True:
@@ -122,6 +133,12 @@ class Requester:
     def send(self, request: Request, poll_seconds: float | None = None) -> Plan[Success]:
         """Tries the URLs in turn until the deadline. With `poll_seconds`, long-polls for that time."""
         cluster = self.cluster
+        if (
+            request.is_urgent
+            and cluster.outages.is_known
+            and not (yield from cluster.outages.has_ended(cluster.is_running))
+        ):
+            raise Unavailable(f"no replica is responding, so nothing was sent ({cluster.outages.message})")
         deadline = cluster.urgent_deadline if request.is_urgent else cluster.deadline
         end = time.monotonic() + (deadline if poll_seconds is None else poll_seconds)
         # A long poll may overrun its end by the timeout, and so may its last check.
@@ -140,7 +157,7 @@ class Requester:
             elif fresh:
                 request.headers[FRESH] = "true" if fresh is True else fresh
             # Another call may have removed lost writes from the session meanwhile.
-            after = self.session.export()
+            after = self.session._unwaived() if self.is_lenient else self.session.export()
             wait, limit = self._limits(request, max(end - time.monotonic(), 0.001), poll_seconds is not None)
             if after and finding is not Finding.PRESENT and not request.hold:
                 wait = min(wait, _SESSION_WAIT_SECONDS)
@@ -182,7 +199,7 @@ class Requester:
             if waiver.attempts == len(cluster.urls):
                 evidence, waiver = waiver, Waiver()
                 if may_waive and (yield from evidence.is_justified(self.losses, end)):
-                    self.session._discard(self.session._origins(evidence.token))
+                    self.session._waive(evidence.token)
                     index = evidence.lagging[0]
                     continue
             if after and outcome.code == "not_yet" and not may_waive and not will_waive:
@@ -204,7 +221,10 @@ class Requester:
             rounds, within_round = divmod(count, len(cluster.urls))
             if request.is_urgent and outcome.code == "busy" and rounds:
                 break
-            pause = 0 if within_round else min(backoff(rounds).seconds, max(end - time.monotonic(), 0))
+            longest = min(
+                max(end - time.monotonic(), 0), _URGENT_BACKOFF_SECONDS_MAX if request.is_urgent else math.inf
+            )
+            pause = 0 if within_round else min(backoff(rounds).seconds, longest)
             if time.monotonic() + pause > last_attempt_at:
                 break
             if not within_round:

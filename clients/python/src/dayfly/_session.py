@@ -27,6 +27,8 @@ class Session:
         # The replica that acknowledged a writer's last write; absent for imported tokens.
         self._replicas: dict[bytes, str] = {}
         self._opaque: str | None = None
+        # The writes that lenient requests no longer wait for.
+        self._waived: dict[bytes, int] = {}
         self.join(token)
 
     def export(self) -> str:
@@ -64,6 +66,20 @@ class Session:
             for writer in list(self._writers)[:-WRITERS_MAX]:
                 del self._writers[writer]
                 self._replicas.pop(writer, None)
+
+    def _waive(self, token: str) -> None:
+        """Makes lenient requests proceed without these writes. The others still report their loss."""
+        with LOCK:
+            if token == self._opaque:
+                self.reset()
+            waived = self._waived | (decode(token) or {})
+            self._waived = {writer: number for writer, number in waived.items() if writer in self._writers}
+
+    def _unwaived(self) -> str:
+        """Returns the session token for a lenient request."""
+        with LOCK:
+            writers = {it: number for it, number in self._writers.items() if number > self._waived.get(it, 0)}
+            return self._opaque or (encode(writers) if writers else "")
 
     def _origins(self, token: str) -> dict[str, str | None]:
         """Splits a token by writer, and maps each part to the replica that acknowledged it."""

@@ -82,6 +82,8 @@ class Member(_Agreement):
     incarnation: int
 
 
+# The server rejects a TTL of more than 100 years.
+TTL_SECONDS_MAX = 100 * 365 * 86_400
 Fresh = bool | Literal["best-effort"]
 Confirmation = Literal["local", "best-effort", "broker", "stored"]
 

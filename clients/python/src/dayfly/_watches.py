@@ -7,11 +7,11 @@ waits for a value.
 import asyncio
 import contextvars
 import os
+import queue
 import sys
 import threading
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import suppress
-from queue import SimpleQueue
 from typing import Any, Generic, NoReturn
 
 from ._drivers import Asyncio, Blocking, Plan, T
@@ -60,8 +60,9 @@ class _Watch(Generic[T]):
 
 class BlockingWatch(_Watch[T], Generator[T, None, None]):
     def send(self, value: None, /) -> T:
-        # Unlike an Event, a SimpleQueue is safe to use from a finalizer.
-        signals: SimpleQueue[None] = SimpleQueue()
+        # Unlike an Event, a SimpleQueue is safe to use from a finalizer. The class is looked up each
+        # time, because gevent may replace it after this module was imported.
+        signals: queue.SimpleQueue[None] = queue.SimpleQueue()
         try:
             while (body := self._take(None, lambda: signals.put(None), self._spawn)) is None:
                 signals.get()

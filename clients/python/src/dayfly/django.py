@@ -4,18 +4,16 @@ The setting `DAYFLY_URL` holds one URL or several, `DAYFLY_OPTIONS` the keyword 
 `Client`, and `DAYFLY_SESSION_OPTIONS` any of `prefix`, `fresh` and `outage`.
 """
 
-import os
-from functools import cache
+from functools import lru_cache
 from typing import Any
 
 from django.conf import settings
 from django.contrib.sessions.backends.base import VALID_KEY_CHARS, CreateError, SessionBase, UpdateError
 from django.core.exceptions import ImproperlyConfigured
-from django.core.signals import setting_changed
-from django.dispatch import receiver
 from django.utils.crypto import get_random_string
 
-from ._client import DEFAULT_URL, Client
+from ._client import Client
+from ._django_client import configured_client
 from ._logins import Logins
 
 __all__ = ["SessionStore", "get_client"]
@@ -23,7 +21,7 @@ __all__ = ["SessionStore", "get_client"]
 
 def get_client() -> Client:
     """Returns the client that the settings describe, for the application's own data."""
-    return _logins().client
+    return configured_client()
 
 
 class SessionStore(SessionBase):
@@ -34,13 +32,18 @@ class SessionStore(SessionBase):
 
     # The serialized data as it was last loaded or saved.
     _stored: bytes | None = None
+    # The cookie's key, if it is unknown here but another replica may have its session.
+    _undecided_key: str | None = None
 
     def load(self) -> dict[str, Any]:
-        text = _logins().load(self.session_key) if self.session_key else None
-        if text is None:
-            self._session_key = None
+        if not self.session_key:
             return {}
-        data = self.decode(text)
+        found = _logins().find(self.session_key)
+        if found.text is None:
+            # The middleware deletes the cookie of an empty session without a key.
+            self._session_key = self._undecided_key = self.session_key if found.is_undecided else None
+            return {}
+        data = self.decode(found.text)
         self._stored = self.serializer().dumps(data)
         return data
 
@@ -53,7 +56,7 @@ class SessionStore(SessionBase):
         self.modified = True
 
     def save(self, must_create: bool = False) -> None:
-        if must_create and self.session_key:
+        if must_create and self.session_key and self.session_key != self._undecided_key:
             if _logins().validity(self.session_key) is not None:
                 raise CreateError
             return self._insert(self.session_key)
@@ -61,6 +64,8 @@ class SessionStore(SessionBase):
         data = dict(self.items())
         if self.session_key is None:
             return self.create()
+        if self.session_key == self._undecided_key:
+            return self.create() if data else None
         # With SESSION_SAVE_EVERY_REQUEST, unchanged data must not overwrite a concurrent change.
         serialized = self.serializer().dumps(data)
         text = self.encode(data) if self.modified or serialized != self._stored else None
@@ -82,24 +87,14 @@ class SessionStore(SessionBase):
         self._session_key, self._stored = key, self.serializer().dumps(data)
 
 
-@cache
 def _logins() -> Logins:
-    urls = getattr(settings, "DAYFLY_URL", None) or os.environ.get("DAYFLY_URL") or DEFAULT_URL
-    try:
-        client = Client(urls, **getattr(settings, "DAYFLY_OPTIONS", {}))
-    except (TypeError, ValueError) as error:
-        raise ImproperlyConfigured(f"DAYFLY_URL or DAYFLY_OPTIONS is invalid: {error}") from error
+    return _logins_of(configured_client())
+
+
+@lru_cache(maxsize=1)
+def _logins_of(client: Client) -> Logins:
     try:
         options: dict[str, Any] = {"prefix": "django-session/", **getattr(settings, "DAYFLY_SESSION_OPTIONS", {})}
         return Logins(client, **options)
     except (TypeError, ValueError) as error:
         raise ImproperlyConfigured(f"DAYFLY_SESSION_OPTIONS is invalid: {error}") from error
-
-
-@receiver(setting_changed)
-def _reconfigure(setting: str, **_: object) -> None:
-    """Makes `override_settings` work in an application's tests."""
-    if setting.startswith("DAYFLY_") and _logins.cache_info().currsize:
-        # The application may still use the old client, so only its connections are closed.
-        get_client()._mode.disconnect()
-        _logins.cache_clear()

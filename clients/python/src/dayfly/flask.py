@@ -4,6 +4,7 @@ import secrets
 from collections.abc import Iterable
 from typing import Any
 
+import flask
 from flask import Flask, Request, Response, sessions
 
 from ._client import Client
@@ -21,6 +22,8 @@ class ServerSession(sessions.SecureCookieSession):
         self.sid, self.new = sid, sid is None
         self._loaded_user, self._needs_new_id = user, False
         self._loaded_text: str | None = None
+        # The cookie's id, if it is unknown here but another replica may have its session.
+        self._undecided_sid: str | None = None
 
     def clear(self) -> None:
         """Ends the session. Data that is added afterwards starts a new one."""
@@ -55,8 +58,13 @@ class SessionInterface(sessions.SessionInterface):
 
     def open_session(self, app: Flask, request: Request) -> ServerSession:
         sid = request.cookies.get(self.get_cookie_name(app))
-        if not sid or (text := self._logins.load(sid)) is None:
+        if not sid:
             return ServerSession()
+        found = self._logins.find(sid)
+        if (text := found.text) is None:
+            session = ServerSession()
+            session._undecided_sid = sid if found.is_undecided else None
+            return session
         data = self.serializer.loads(text)
         session = ServerSession(data, sid, self._user(data))
         session._loaded_text = text
@@ -68,8 +76,11 @@ class SessionInterface(sessions.SessionInterface):
             return
         if session.accessed:
             response.vary.add("Cookie")
+        if session._undecided_sid and session._needs_new_id:
+            self._logins.destroy(session._undecided_sid)
         is_ending = not session or session._needs_new_id
-        if session.sid and (is_ending or self._user(session) != session._loaded_user):
+        wants_new_id = is_ending or self._user(session) != session._loaded_user
+        if session.sid and wants_new_id and (not session or _can_set_cookie()):
             # A new id would carry the user past a logout that happened during this request.
             if not is_ending and session._loaded_user and self._logins.validity(session.sid) is False:
                 return
@@ -113,3 +124,8 @@ class SessionInterface(sessions.SessionInterface):
             "samesite": self.get_cookie_samesite(app),
             "partitioned": self.get_cookie_partitioned(app),
         }
+
+
+def _can_set_cookie() -> bool:
+    """Flask-SocketIO saves the session after each event, and then discards the response."""
+    return not (flask.has_request_context() and hasattr(flask.request, "sid") and hasattr(flask.request, "namespace"))

@@ -1,33 +1,40 @@
 """An OpenFeature provider: `api.set_provider_and_wait(DayflyProvider(Client(url)))`."""
 
 import asyncio
+import json
 import os
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
+from uuid import UUID
 
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.event import ProviderEvent, ProviderEventDetails
-from openfeature.exception import ErrorCode
+from openfeature.exception import ErrorCode, GeneralError
 from openfeature.flag_evaluation import FlagResolutionDetails, FlagValueType, Reason
 from openfeature.provider import AbstractProvider, FeatureProvider, Metadata
 
 from ._client import Client, check_integration
-from ._cluster import Request
 from ._errors import DayflyError
-from ._flag_changes import FLAG_TYPES, FlagChanges
 from ._flag_rules import evaluate
-from ._values import Fresh, to_json
+from ._flag_source import FlagListener, FlagSource, FlagStatus
+from ._values import Fresh
 
 __all__ = ["DayflyProvider"]
 
 _Object = Sequence[FlagValueType] | Mapping[str, FlagValueType]
+_EVENTS = {
+    "ready": ProviderEvent.PROVIDER_READY,
+    "stale": ProviderEvent.PROVIDER_STALE,
+    "error": ProviderEvent.PROVIDER_ERROR,
+}
 
 
 class DayflyProvider(AbstractProvider):
-    """Resolves the flag NAME from the key `prefix + NAME`, with one read per evaluation.
+    """Resolves the flag NAME from the key `prefix + NAME`, and in an outage from its last known value.
 
-    `watch` turns change events on or off. By default they are off inside Lambda and for a Lambda
-    function URL, where a watch would be billed. The caller closes the client.
+    With `watch`, evaluations need no request, and changes cause events. By default it is off inside
+    Lambda and for a Lambda function URL, where a watch would be billed. The caller closes the client.
     """
 
     def __init__(
@@ -35,11 +42,9 @@ class DayflyProvider(AbstractProvider):
     ) -> None:
         super().__init__()
         check_integration(client, prefix)
-        self._client, self._prefix = client, prefix
-        self._requester = client._requester.lenient().with_fresh(fresh)
-        self._joined_token = ""
-        self._is_watching = not _involves_lambda(client) if watch is None else watch
-        self._changes: FlagChanges | None = None
+        self._prefix, self._involves_lambda = prefix, _involves_lambda(client)
+        self._is_watching = not self._involves_lambda if watch is None else watch
+        self._source = FlagSource(client, prefix, fresh, FlagListener(self._report_changes, self._report_status))
 
     def get_metadata(self) -> Metadata:
         return Metadata("dayfly")
@@ -48,14 +53,19 @@ class DayflyProvider(AbstractProvider):
         super().attach(on_emit)
         # The SDK may run `initialize` in a thread, and returns default values until it ends. After
         # a fork it would never end, so the first listing is made here.
-        if self._is_watching and not self._changes:
-            self._changes = FlagChanges(self._client, self._prefix, self._report)
-            self._changes.start()
+        if self._is_watching:
+            self._source.stop()
+            # A watch is not subject to a function's staleness bound. Without its option
+            # `enable-threads`, uWSGI stops the watch between requests.
+            has_threads = bool(getattr(sys.modules.get("uwsgi"), "has_threads", True))
+            self._source.start(may_serve_watch=has_threads and not self._involves_lambda)
+
+    def initialize(self, evaluation_context: EvaluationContext) -> None:
+        if failure := self._source.failure:
+            raise GeneralError(f"cannot load the feature flags: {failure}") from failure
 
     def shutdown(self) -> None:
-        changes, self._changes = self._changes, None
-        if changes:
-            changes.stop()
+        self._source.stop()
 
     def resolve_boolean_details(
         self, flag_key: str, default_value: bool, evaluation_context: EvaluationContext | None = None
@@ -113,19 +123,17 @@ class DayflyProvider(AbstractProvider):
         def failure(code: ErrorCode, cause: object) -> FlagResolutionDetails[Any]:
             return FlagResolutionDetails(default, code, f"flag {name!r}: {cause}", Reason.ERROR)
 
-        if changes := self._changes:
-            changes.start()
-        targeting_key = context.targeting_key if context else None
-        if not isinstance(targeting_key, str | None):
-            return failure(ErrorCode.INVALID_CONTEXT, f"the targeting key must be a str, not {targeting_key!r}")
+        id: object = context.targeting_key if context else None
+        if isinstance(id, bool) or not isinstance(id, str | int | UUID | None):
+            return failure(ErrorCode.INVALID_CONTEXT, f"the targeting key must be a str, int or UUID, not {id!r}")
         try:
-            stored = self._read(name)
+            stored = self._source.get(name)
         except DayflyError as error:
             return failure(ErrorCode.GENERAL, error)
-        if not stored:
+        if stored.text is None:
             return failure(ErrorCode.FLAG_NOT_FOUND, f"there is no key {self._prefix + name!r}")
         try:
-            value, reason = evaluate(name, stored[0], targeting_key)
+            value, reason, variant = evaluate(name, json.loads(stored.text), None if id is None else str(id))
         except ValueError as error:
             return failure(ErrorCode.PARSE_ERROR, error)
         # JavaScript does not distinguish 2 from 2.0.
@@ -136,19 +144,14 @@ class DayflyProvider(AbstractProvider):
         if type(value) not in kinds:
             expected = " or ".join(kind.__name__ for kind in kinds)
             return failure(ErrorCode.TYPE_MISMATCH, f"expected {expected}, found {type(value).__name__}")
-        return FlagResolutionDetails(value, reason=Reason(reason))
+        return FlagResolutionDetails(value, reason=Reason.STALE if stored.is_stale else Reason(reason), variant=variant)
 
-    def _read(self, name: str) -> list[Any]:
-        # Follow the client's writes. Joining a token again would bring back writes that were lost.
-        if (token := self._client.session.export()) != self._joined_token:
-            self._requester.session.join(token)
-            self._joined_token = token
-        body = to_json([{"type": type, "key": self._prefix + name} for type in FLAG_TYPES])
-        response = self._client._mode.run(self._requester.send(Request("POST", "/v1/read", body=body, is_urgent=True)))
-        return [item["value"] for item in response.body["values"] if "value" in item]
-
-    def _report(self, names: list[str]) -> None:
+    def _report_changes(self, names: list[str]) -> None:
         self.emit_provider_configuration_changed(ProviderEventDetails(flags_changed=names))
+
+    def _report_status(self, status: FlagStatus, message: str | None) -> None:
+        code = ErrorCode.GENERAL if status == "error" else None
+        self.emit(_EVENTS[status], ProviderEventDetails(message=message, error_code=code))
 
 
 def _involves_lambda(client: Client) -> bool:

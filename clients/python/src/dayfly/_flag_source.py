@@ -1,0 +1,189 @@
+"""Supplies a provider's flags: from a watch, from a read, or else their last known definitions.
+
+The JavaScript client has the same rules in `flag-source.js`.
+"""
+
+import copy
+import logging
+import os
+import threading
+from collections.abc import Callable, Generator, Iterable
+from contextlib import closing
+from dataclasses import dataclass, replace
+from typing import Literal
+
+from ._client import Client
+from ._cluster import Request
+from ._errors import DayflyError, Unavailable
+from ._lock import LOCK
+from ._values import Fresh, Item, Page, to_item, to_json
+
+# If a name exists with several types, the first one wins.
+_FLAG_TYPES = ("lwwregister", "ewflag", "dwflag")
+# The pause between listings while a watch is rejected or cannot cover all flags.
+_POLL_SECONDS = 5
+# The same while the database is unreachable.
+_RECOVERY_SECONDS = 1
+
+FlagStatus = Literal["ready", "stale", "error"]
+
+
+@dataclass(frozen=True)
+class FlagListener:
+    changed: Callable[[list[str]], None]
+    status: Callable[[FlagStatus, str | None], None]
+
+
+@dataclass(frozen=True)
+class StoredFlag:
+    # The JSON text, or None if the flag does not exist.
+    text: str | None
+    is_stale: bool = False
+
+
+class FlagSource:
+    def __init__(self, client: Client, prefix: str, fresh: Fresh | None, listener: FlagListener) -> None:
+        self._client, self._prefix, self._listener = client, prefix, listener
+        self._requester = replace(client._requester, is_lenient=True).with_fresh(fresh)
+        self._watcher = _impatient(client)
+        self._status: FlagStatus = "ready"
+        # The error of the first listing, if the database was unreachable.
+        self.failure: DayflyError | None = None
+        # The JSON text of each flag by its name, and the reads since then that differed from it.
+        self._listed: dict[str, str] | None = None
+        self._last_read: dict[str, str | None] = {}
+        # Once the client has written a flag, the names for which the listing has since agreed with a read.
+        self._verified: set[str] | None = None
+        self._may_serve_watch = False
+        # Set once the current run is over. A provider that does not watch has none.
+        self._stopped: threading.Event | None = None
+        self._watch: Generator[Page, None, None] | None = None
+        # The process that has the thread, and the one in which the listing is kept current.
+        self._pid: int | None = None
+        self._live_pid: int | None = None
+
+    def start(self, may_serve_watch: bool) -> None:
+        """Lists the flags, and starts to watch them."""
+        self._stopped, self._pid, self.failure = threading.Event(), None, None
+        self._may_serve_watch = may_serve_watch and not self._requester.fresh
+        self._requester.cluster.write_observers[self._note_write] = self._prefix
+        try:
+            self._listed = self._texts(self._list())
+        except DayflyError as error:
+            self.failure = error if isinstance(error, Unavailable) else None
+        # The SDK itself reports the result of an initialization.
+        self._status = "error" if self.failure else "ready"
+        self._ensure_thread()
+
+    def stop(self) -> None:
+        stopped, self._stopped, self._live_pid = self._stopped, None, None
+        self._requester.cluster.write_observers.pop(self._note_write, None)
+        if stopped:
+            stopped.set()
+        if self._watch:
+            self._watch.close()
+
+    def get(self, name: str) -> StoredFlag:
+        self._ensure_thread()
+        listed, verified = self._listed or {}, self._verified
+        if self._live_pid == os.getpid() and (verified is None or name in verified):
+            return StoredFlag(listed.get(name))
+        try:
+            text = self._read(name)
+        except DayflyError as error:
+            self._note_failure(error)
+            if (text := self._last_read.get(name, listed.get(name))) is None:
+                raise
+            return StoredFlag(text, is_stale=True)
+        if text != (self._listed or {}).get(name):
+            self._last_read[name] = text
+        else:
+            self._last_read.pop(name, None)
+            if text is not None and verified is not None:
+                verified.add(name)
+        self._set_status("ready")
+        return StoredFlag(text)
+
+    def _read(self, name: str) -> str | None:
+        body = to_json([{"type": type, "key": self._prefix + name} for type in _FLAG_TYPES])
+        response = self._client._mode.run(self._requester.send(Request("POST", "/v1/read", body=body, is_urgent=True)))
+        return next((to_json(item["value"]) for item in response.body["values"] if "value" in item), None)
+
+    def _note_write(self) -> None:
+        self._verified = set()
+
+    def _note_failure(self, error: Exception) -> None:
+        if isinstance(error, Unavailable):
+            self._set_status("error" if self._listed is None and not self._last_read else "stale", str(error))
+
+    def _set_status(self, status: FlagStatus, message: str | None = None) -> None:
+        with LOCK:
+            before, self._status = self._status, status
+            self.failure = None if status == "ready" else self.failure
+        if status != before:
+            self._listener.status(status, message)
+
+    def _ensure_thread(self) -> None:
+        """Starts the thread unless this process has it. A forked child inherits no threads."""
+        with LOCK:
+            if not self._stopped or self._pid == os.getpid():
+                return
+            # An inherited event may predate gevent's patches, or be locked by the parent's thread.
+            self._pid, self._stopped = os.getpid(), threading.Event()
+            thread = threading.Thread(target=self._run, args=(self._stopped,), name="dayfly-flags", daemon=True)
+        thread.start()
+
+    def _run(self, stopped: threading.Event) -> None:
+        has_warned = False
+        while not (stopped.is_set() or self._client._mode.is_closed):
+            pause = _POLL_SECONDS
+            try:
+                self._follow(stopped)
+            except Unavailable:
+                pause = _RECOVERY_SECONDS
+            except Exception as error:
+                if not has_warned:
+                    logging.getLogger("dayfly").warning("cannot watch feature flags, and will poll: %s", error)
+                has_warned = True
+            if stopped.is_set():
+                return
+            self._live_pid = None
+            try:
+                self._update(self._list())
+            except Exception as error:
+                self._note_failure(error)
+            stopped.wait(pause)
+
+    def _follow(self, stopped: threading.Event) -> None:
+        with closing(self._watcher.watch_prefix(self._prefix)) as self._watch:
+            # `stop` may have run before there was a watch to close.
+            if stopped.is_set():
+                return
+            for page in self._watch:
+                if page.next:
+                    return
+                self._update(page.items)
+                self._live_pid = os.getpid() if self._may_serve_watch and not stopped.is_set() else None
+
+    def _list(self) -> list[Item]:
+        request = Request("GET", "/v1/data", {"prefix": self._prefix, "limit": 1000}, is_urgent=True)
+        return list(self._watcher._mode.iterate(self._watcher._pages(False, request, "values", to_item)))
+
+    def _update(self, items: Iterable[Item]) -> None:
+        before, after = self._listed or {}, self._texts(items)
+        self._listed, self._last_read = after, {}
+        self._set_status("ready")
+        if names := {name for name, _ in before.items() ^ after.items()}:
+            self._listener.changed(sorted(names))
+
+    def _texts(self, items: Iterable[Item]) -> dict[str, str]:
+        flags = sorted((it for it in items if it.type in _FLAG_TYPES), key=lambda it: -_FLAG_TYPES.index(it.type))
+        return {flag.key.removeprefix(self._prefix): to_json(flag.value) for flag in flags}
+
+
+def _impatient(client: Client) -> Client:
+    """Returns a client with its own session, whose watches fail as soon as an urgent request would."""
+    other = client.with_session()
+    other._requester.cluster = cluster = copy.copy(client._requester.cluster)
+    cluster.deadline = cluster.urgent_deadline
+    return other

@@ -1,0 +1,164 @@
+"""A Django cache backend. Select it with `"BACKEND": "dayfly.django_cache.DayflyCache"`.
+
+`LOCATION` holds one URL or several, and defaults to the setting `DAYFLY_URL`. `OPTIONS` holds any of
+`prefix`, `fresh` and `max_store_percent`, and the setting `DAYFLY_OPTIONS` the arguments of `Client`.
+"""
+
+import logging
+from collections.abc import Iterable, Sequence
+from functools import cache
+from typing import Any
+
+from asgiref.sync import sync_to_async
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.exceptions import ImproperlyConfigured
+
+from ._cache_entries import CacheEntries, Entry, TooLarge, encode
+from ._client import Client
+from ._django_client import configured_client
+from ._errors import DayflyError, Refused
+from ._values import TTL_SECONDS_MAX
+
+__all__ = ["DayflyCache"]
+
+_LOG = logging.getLogger("dayfly")
+
+
+class DayflyCache(BaseCache):
+    """Without the database, reads miss and new values are dropped, but deletions raise an error."""
+
+    def __init__(self, location: str | Sequence[str], params: dict[str, Any]) -> None:
+        super().__init__(params)
+        self._urls = tuple(filter(None, location.split(",") if isinstance(location, str) else location))
+        self._options = tuple(sorted(params.get("OPTIONS", {}).items()))
+
+    @property
+    def _entries(self) -> CacheEntries:
+        # Django makes a backend for each thread and greenlet, and all of them share the connections.
+        return _shared_entries(configured_client(self._urls), self._options)
+
+    def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
+        entry = self._find(key, version)
+        return entry.value if entry else default
+
+    def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        names = {self.make_and_validate_key(key, version): key for key in keys}
+        return {names[name]: entry.value for name, entry in self._read(list(names)).items()}
+
+    def has_key(self, key: Any, version: int | None = None) -> bool:
+        return self._find(key, version) is not None
+
+    def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        name, seconds = self.make_and_validate_key(key, version), self._seconds(timeout)
+        if seconds == 0:
+            return not self.has_key(key, version)
+        try:
+            return self._entries.add(name, encode(value), seconds)
+        except (TooLarge, DayflyError) as error:
+            _tolerate(f"cannot add {key!r}", error)
+            return False
+
+    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
+        self.set_many({key: value}, timeout, version)
+
+    def set_many(self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> list[Any]:
+        names, seconds = {self.make_and_validate_key(key, version): key for key in data}, self._seconds(timeout)
+        if seconds == 0:
+            self._entries.delete(names)
+            return []
+        stored = {}
+        for name, key in names.items():
+            try:
+                stored[name] = encode(data[key])
+            except TooLarge as error:
+                _tolerate(f"cannot store {key!r}", error)
+        try:
+            self._entries.set(stored, seconds)
+        except DayflyError as error:
+            _tolerate("cannot store values", error)
+            stored = {}
+        failed = [name for name in names if name not in stored]
+        try:
+            # The previous values must not be served in place of the new ones.
+            self._entries.delete(failed)
+        except DayflyError as error:
+            _tolerate("cannot delete the previous values", error)
+        return [names[name] for name in failed]
+
+    def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        if (seconds := self._seconds(timeout)) == 0:
+            return self.delete(key, version)
+        if exists := self.has_key(key, version):
+            self._entries.touch(self.make_key(key, version), seconds)
+        return exists
+
+    def incr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        if (entry := self._find(key, version)) is None:
+            raise ValueError(f"Key {key!r} not found")
+        if not isinstance(entry.stored, int):
+            raise TypeError(f"the value of {key!r} is not a 64-bit integer")
+        try:
+            return entry.stored + self._entries.increment(self.make_key(key, version), entry, delta)
+        except DayflyError as error:
+            # The replica rejects the entry's deadline if that has passed since the read.
+            if error.code != "bad_value":
+                _tolerate(f"cannot increment {key!r}", error)
+            raise ValueError(f"Key {key!r} not found") from error
+
+    def delete(self, key: Any, version: int | None = None) -> bool:
+        existed = self.has_key(key, version)
+        self.delete_many([key], version)
+        return existed
+
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        self._entries.delete([self.make_and_validate_key(key, version) for key in keys])
+
+    def clear(self) -> None:
+        self._entries.clear()
+
+    # The inherited versions of these methods make one call per key, or are not atomic.
+
+    async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        return await sync_to_async(self.get_many)(keys, version)
+
+    async def aset_many(
+        self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[Any]:
+        return await sync_to_async(self.set_many)(data, timeout, version)
+
+    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        await sync_to_async(self.delete_many)(keys, version)
+
+    async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        return await sync_to_async(self.incr)(key, delta, version)
+
+    def _seconds(self, timeout: Any) -> float | None:
+        """Returns a TTL, None for none, or 0 for a value that expires at once."""
+        seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
+        return None if seconds is None else 0 if seconds <= 0 else min(max(seconds, 0.001), TTL_SECONDS_MAX)
+
+    def _find(self, key: Any, version: int | None) -> Entry | None:
+        name = self.make_and_validate_key(key, version)
+        return self._read([name]).get(name)
+
+    def _read(self, names: list[str]) -> dict[str, Entry]:
+        try:
+            return self._entries.read(names)
+        except DayflyError as error:
+            _tolerate("cannot read", error)
+            return {}
+
+
+def _tolerate(what: str, error: Exception) -> None:
+    """Logs a failure that a page can survive, and raises a rejection such as a missing right."""
+    if isinstance(error, Refused) and error.code != "store_full":
+        raise error
+    _LOG.warning("cache: %s: %s", what, error)
+
+
+@cache
+def _shared_entries(client: Client, options: tuple[tuple[str, Any], ...]) -> CacheEntries:
+    try:
+        return CacheEntries(client, **dict(options))
+    except (TypeError, ValueError) as error:
+        raise ImproperlyConfigured(f"the OPTIONS of a Dayfly cache are invalid: {error}") from error
