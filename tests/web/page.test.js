@@ -102,7 +102,7 @@ test("the web console", async (t) => {
     await db.gcounter("k2").increment();
     await page.fill("#prefix", "k");
     await shows(page, "#keys bdi", "k2");
-    await press("Tab");
+    await press("Tab", "Tab", "Tab");
     await db.gcounter("k2").increment();
     await db.gcounter("k1").increment();
     await shows(page, "#keys code", "1|2");

@@ -38,6 +38,8 @@ fn headers_read(source: &str) -> Result<BTreeSet<&str>> {
 #[test]
 fn wit_lists_exactly_the_headers_that_the_replica_reads() -> Result<()> {
     let (wit, source) = (document("wit/api.wit")?, source(&root().join("component/core/src"))?);
+    // This function takes the name of a preference, which it looks up in the header `prefer`.
+    let source = source.replace("preference(headers,", "");
     let lists = wit.split(" reads:").skip(1).filter_map(|rest| rest.split('.').next());
     let listed: BTreeSet<&str> = lists.flat_map(|list| list.split('`').skip(1).step_by(2)).collect();
     assert!(!source.contains("request.headers.iter()"), "look up request headers through api/header.rs");

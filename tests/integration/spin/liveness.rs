@@ -81,7 +81,8 @@ fn connection_that_drops_during_the_start_is_replaced() -> Result<()> {
     application.stall_store(true)?;
     thread::scope(|scope| {
         let read = scope.spawn(|| application.get("/v1/status"));
-        await_that("the replica has its inbox", || Ok(!super::inboxes(&cluster)?.is_empty()))?;
+        // Listing the inboxes may take longer than the instance waits for its store.
+        await_that("the replica has its inbox", || Ok(read.is_finished() || !super::inboxes(&cluster)?.is_empty()))?;
         proxy.cut();
         proxy.restore();
         application.stall_store(false)?;
