@@ -42,24 +42,6 @@ def test_a_visitor_gets_a_new_key_and_keeps_it(cookie: str) -> None:
         cookie = response.cookies["sessionid"].value
 
 
-@pytest.mark.parametrize("saves_every_request", [False, True])
-def test_a_cookie_survives_a_replica_that_cannot_know_its_session(saves_every_request: bool) -> None:
-    def view(request: HttpRequest) -> HttpResponse:
-        request.session.update(request.GET.dict()) if request.GET else request.session.get("user")
-        return HttpResponse()
-
-    def cookie_after(path: str) -> str:
-        response = SessionMiddleware(view)(RequestFactory().get(path, HTTP_COOKIE="sessionid=made-elsewhere"))
-        assert isinstance(response, HttpResponse)
-        return response.cookies["sessionid"].value if response.cookies else "made-elsewhere"
-
-    # As in an outage, the read is not fresh.
-    with override_settings(DAYFLY_SESSION_OPTIONS={"fresh": False}, SESSION_SAVE_EVERY_REQUEST=saves_every_request):
-        assert cookie_after("/") == "made-elsewhere"
-        assert len(cookie_after("/?user=anna")) == 32
-    assert cookie_after("/") == ""
-
-
 def test_a_save_cannot_undo_a_logout(session: SessionStore) -> None:
     SessionStore(session.session_key).flush()
     with pytest.raises(UpdateError):

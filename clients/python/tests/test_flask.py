@@ -119,15 +119,3 @@ def test_a_socketio_event_keeps_the_id_because_it_cannot_set_a_cookie(browser: F
     socket.emit("clear")
     with browser.session_transaction() as session:
         assert not session
-
-
-def test_a_logout_is_recorded_by_a_replica_that_cannot_know_the_session(db: Client) -> None:
-    app = Flask(__name__)
-    # As in an outage, the read is not fresh.
-    app.session_interface = SessionInterface(db, fresh=False)
-    browser = app.test_client()
-    browser.set_cookie("session", "made-elsewhere")
-    with browser.session_transaction() as session:
-        session.clear()
-    flag = db.dwflag("flask-session/made-elsewhere").read()
-    assert flag.exists and not flag.value

@@ -86,7 +86,7 @@ def test_a_replica_that_lacks_a_logout_does_not_serve_the_session(case: str) -> 
         }
         if has_token and not is_served[case]:
             return httpx.Response(503, json={"error": {"code": "not_yet", "message": "behind"}}, headers=headers)
-        return httpx.Response(200, json={"values": [{"value": not has_token}, {"value": "old"}]}, headers=headers)
+        return httpx.Response(200, json={"values": [{"value": not has_token}, {"value": "old"}, {}]}, headers=headers)
 
     urls = ["http://a.invalid", "http://b.invalid"] if case == "other URL" else ["http://a.invalid"]
     with httpx.Client(transport=httpx.MockTransport(respond)) as http:

@@ -1,8 +1,12 @@
-"""Stores the login sessions of web frameworks, in the same way as `express.js` in JavaScript.
+"""Stores the login sessions of web frameworks, in the same way as `stored-sessions.js` in JavaScript.
 
 A session is two keys of the same name: a register with its text, and a disable-wins flag that says
 whether it is valid. Deleting the register cannot end a session, because a concurrent save would
-write it again. The flag can, because only `create` enables it.
+write it again. The flag can, because only the first write enables it.
+
+In an outage, a replica may lack the session of a cookie. What a page stores there becomes a *draft*,
+a multi-value register of that name. The first read that can tell whether the session exists merges
+the draft into it, so neither the cookie nor the data is lost.
 """
 
 import time
@@ -31,6 +35,17 @@ class Lookup:
     text: str | None
     # Whether the session is unknown here, but another replica may have it.
     is_undecided: bool
+    # The texts that were stored while it was undecided.
+    drafts: list[str]
+
+    @property
+    def texts(self) -> list[str]:
+        """The parts of the session. The items of a later one replace those of an earlier one."""
+        return self.drafts if self.text is None else [self.text, *self.drafts]
+
+    @property
+    def needs_merge(self) -> bool:
+        return bool(self.drafts) and not self.is_undecided
 
 
 class Logins:
@@ -40,7 +55,7 @@ class Logins:
             raise ValueError(f'outage must be "accept" or "fail", not {outage!r}')
         self.client, self._prefix = client, prefix
         self._requester = client._requester.lenient().with_fresh(fresh)
-        self._outage = outage
+        self._fresh, self._outage = fresh, outage
 
     def load(self, id: str) -> str | None:
         """Returns the text of a valid session. The id may be any text from a cookie."""
@@ -48,11 +63,29 @@ class Logins:
 
     def find(self, id: str) -> Lookup:
         end = time.monotonic() + _WAIT_SECONDS
-        while True:
-            (is_valid, text), is_fresh = self._read(id, "dwflag", "lwwregister")
-            if is_valid is not None or is_fresh or time.monotonic() >= end:
-                return Lookup(text if is_valid and isinstance(text, str) else None, is_valid is None and not is_fresh)
+        while (found := self._look_up(id)).is_undecided and time.monotonic() < end:
             time.sleep(_POLL_SECONDS)
+        return self._look_up(id, "best-effort") if found.is_undecided and not self._fresh else found
+
+    def _look_up(self, id: str, fresh: Fresh | None = None) -> Lookup:
+        (is_valid, text, drafts), is_fresh = self._read(id, "dwflag", "lwwregister", "mvregister", fresh=fresh)
+        return Lookup(
+            text=text if is_valid and isinstance(text, str) else None,
+            is_undecided=is_valid is None and not is_fresh,
+            drafts=[] if is_valid is False else drafts or [],
+        )
+
+    def save_draft(self, id: str, text: str, seconds: float) -> None:
+        draft, ttl = op.mvregister(self._prefix + id), min(seconds, _LOGOUT_SECONDS)
+        self._write(self._outage, draft.set(text, expires_in=ttl) if ttl > 0 else draft.delete())
+
+    def merge(self, id: str, found: Lookup, text: str, seconds: float) -> None:
+        """Replaces the parts of a session with `text`."""
+        key, ttl = self._prefix + id, min(seconds, TTL_SECONDS_MAX)
+        if ttl <= 0:
+            return self.destroy(id)
+        flag = op.dwflag(key).enable(expires_in=ttl) if found.text is None else op.dwflag(key).expire(expires_in=ttl)
+        self._write(self._outage, op.lwwregister(key).set(text, expires_in=ttl), flag, op.mvregister(key).delete())
 
     def validity(self, id: str, fresh: Fresh | None = None) -> bool | None:
         """Returns True for a valid session, False after a logout, and None for an unknown id."""
@@ -88,14 +121,15 @@ class Logins:
     def destroy(self, id: str) -> None:
         if not self._fits(id):
             return
-        data, flag = op.lwwregister(self._prefix + id).delete(), op.dwflag(self._prefix + id)
+        key = self._prefix + id
+        data, flag = (op.lwwregister(key).delete(), op.mvregister(key).delete()), op.dwflag(key)
         try:
-            self._write(self._outage, data, flag.disable(expires_in=_LOGOUT_SECONDS))
+            self._write(self._outage, *data, flag.disable(expires_in=_LOGOUT_SECONDS))
         except Refused as error:
             if error.code != "store_full":
                 raise
             # There is no room to record the logout, but a session without a flag is invalid too.
-            self._write(self._outage, data, flag.delete())
+            self._write(self._outage, *data, flag.delete())
 
     def _fits(self, id: str) -> bool:
         return id.isprintable() and len((self._prefix + id).encode()) <= NAME_BYTES_MAX

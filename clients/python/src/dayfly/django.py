@@ -39,11 +39,16 @@ class SessionStore(SessionBase):
         if not self.session_key:
             return {}
         found = _logins().find(self.session_key)
-        if found.text is None:
-            # The middleware deletes the cookie of an empty session without a key.
-            self._session_key = self._undecided_key = self.session_key if found.is_undecided else None
+        if found.is_undecided:
+            # The middleware would delete the cookie of an empty session without a key.
+            self._undecided_key = self.session_key
+        elif not found.texts:
+            self._session_key = None
             return {}
-        data = self.decode(found.text)
+        data = {name: value for text in found.texts for name, value in self.decode(text).items()}
+        if found.needs_merge:
+            seconds = self.get_expiry_age(expiry=data.get("_session_expiry"))
+            _logins().merge(self.session_key, found, self.encode(data), seconds)
         self._stored = self.serializer().dumps(data)
         return data
 
@@ -64,12 +69,13 @@ class SessionStore(SessionBase):
         data = dict(self.items())
         if self.session_key is None:
             return self.create()
-        if self.session_key == self._undecided_key:
-            return self.create() if data else None
         # With SESSION_SAVE_EVERY_REQUEST, unchanged data must not overwrite a concurrent change.
         serialized = self.serializer().dumps(data)
         text = self.encode(data) if self.modified or serialized != self._stored else None
-        if not _logins().update(self.session_key, text, self.get_expiry_age()):
+        if self.session_key == self._undecided_key:
+            if text is not None:
+                _logins().save_draft(self.session_key, text, self.get_expiry_age())
+        elif not _logins().update(self.session_key, text, self.get_expiry_age()):
             raise UpdateError
         self._stored = serialized
 

@@ -22,8 +22,8 @@ class ServerSession(sessions.SecureCookieSession):
         self.sid, self.new = sid, sid is None
         self._loaded_user, self._needs_new_id = user, False
         self._loaded_text: str | None = None
-        # The cookie's id, if it is unknown here but another replica may have its session.
-        self._undecided_sid: str | None = None
+        # Whether the session is unknown here, but another replica may have it.
+        self._is_draft = False
 
     def clear(self) -> None:
         """Ends the session. Data that is added afterwards starts a new one."""
@@ -61,13 +61,14 @@ class SessionInterface(sessions.SessionInterface):
         if not sid:
             return ServerSession()
         found = self._logins.find(sid)
-        if (text := found.text) is None:
-            session = ServerSession()
-            session._undecided_sid = sid if found.is_undecided else None
-            return session
-        data = self.serializer.loads(text)
+        if not found.texts and not found.is_undecided:
+            return ServerSession()
+        data = {name: value for part in found.texts for name, value in self.serializer.loads(part).items()}
         session = ServerSession(data, sid, self._user(data))
-        session._loaded_text = text
+        session._is_draft = found.is_undecided
+        session._loaded_text = self.serializer.dumps(data) if found.drafts or found.text is None else found.text
+        if found.needs_merge:
+            self._logins.merge(sid, found, session._loaded_text, app.permanent_session_lifetime.total_seconds())
         return session
 
     def save_session(self, app: Flask, session: sessions.SessionMixin, response: Response) -> None:
@@ -76,16 +77,17 @@ class SessionInterface(sessions.SessionInterface):
             return
         if session.accessed:
             response.vary.add("Cookie")
-        if session._undecided_sid and session._needs_new_id:
-            self._logins.destroy(session._undecided_sid)
+        is_same_user = self._user(session) == session._loaded_user
+        if session.sid and session._is_draft and not session._needs_new_id and is_same_user:
+            return self._store_draft(app, session.sid, session)
         is_ending = not session or session._needs_new_id
-        wants_new_id = is_ending or self._user(session) != session._loaded_user
-        if session.sid and wants_new_id and (not session or _can_set_cookie()):
+        wants_new_id = is_ending or not is_same_user
+        if session.sid and wants_new_id and (not session or session._is_draft or _can_set_cookie()):
             # A new id would carry the user past a logout that happened during this request.
             if not is_ending and session._loaded_user and self._logins.validity(session.sid) is False:
                 return
             self._logins.destroy(session.sid)
-            session.sid = None
+            session.sid, session._is_draft = None, False
         if not session:
             if session.modified:
                 response.delete_cookie(**self._cookie(app))
@@ -94,6 +96,11 @@ class SessionInterface(sessions.SessionInterface):
         elif (sid := self._store(app, session)) and self.should_set_cookie(app, session):
             response.set_cookie(value=sid, expires=self.get_expiration_time(app, session), **self._cookie(app))
             response.vary.add("Cookie")
+
+    def _store_draft(self, app: Flask, sid: str, session: ServerSession) -> None:
+        if (text := self.serializer.dumps(dict(session))) != session._loaded_text:
+            self._logins.save_draft(sid, text, app.permanent_session_lifetime.total_seconds())
+            session._loaded_text = text
 
     def _store(self, app: Flask, session: ServerSession) -> str | None:
         """Saves or renews the session, and returns its id unless it has ended."""
