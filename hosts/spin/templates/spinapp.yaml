@@ -36,9 +36,11 @@ spec:
       memory: 256Mi
     limits:
       cpu: 500m
-      # Each instance holds the whole database, and a burst can start one per open request. The shim
-      # has no instance settings, so limit the requests per pod at your ingress. This allows for 32
-      # with 50,000 small keys. See "Instances and memory" in the Spin guide.
+      # Each instance holds the whole database, and a burst can start one per open request. This
+      # allows for 32 with 50,000 small keys. A SpinApp cannot limit their number, so limit the
+      # requests per pod at your ingress, or run the image in a Deployment whose container has:
+      #   env: [{name: SPIN_WASMTIME_INSTANCE_COUNT, value: "8"}]
+      # See "Instances and memory" in the Spin guide.
       memory: 1Gi
   variables:
     - name: broker
