@@ -17,10 +17,6 @@ const LINE_BYTES_MAX: u64 = 64 << 10;
 /// The maximum size of a response body.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// The error of a replica whose store has stalled, as one does on a busy machine.
-const SLOW_STORE: &str = "could not read its bucket in time; nothing was applied";
-const SLOW_STORE_RETRIES: u32 = 3;
-
 /// A blocking HTTP client for one server, with at most one open connection.
 #[derive(Debug)]
 pub struct RawHttpClient {
@@ -85,25 +81,7 @@ impl RawHttpClient {
         self.exchange("POST", target, &[], body)
     }
 
-    /// Repeats a request that was not applied because a test's object store was slow to respond.
     fn exchange(
-        &mut self,
-        method: &str,
-        target: &str,
-        headers: &[(String, Vec<u8>)],
-        body: &[u8],
-    ) -> Result<TestResponse> {
-        for _ in 0..SLOW_STORE_RETRIES {
-            let response = self.exchange_once(method, target, headers, body)?;
-            if response.status != 503 || !String::from_utf8_lossy(&response.body).contains(SLOW_STORE) {
-                return Ok(response);
-            }
-            std::thread::sleep(Duration::from_secs(1));
-        }
-        self.exchange_once(method, target, headers, body)
-    }
-
-    fn exchange_once(
         &mut self,
         method: &str,
         target: &str,

@@ -8,6 +8,7 @@ import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { describe, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import tls from "node:tls";
 import { promisify } from "node:util";
 import amqp from "amqplib";
@@ -142,6 +143,24 @@ for (const [transport, Adapter] of Object.entries({ library: BrokerAdapter, sock
       await newer.gcounter("n").increment(1);
       await Promise.all([reaches(newer, 2), reaches(peer, 2)]);
       await eventually(async () => assert.equal((await call("checkQueue", "node.a")).consumerCount, 1));
+    });
+
+    check("replicas with one name and one start time lose no acknowledged write", async ({ start }, t) => {
+      const [peer, now] = [await start(), Date.now()];
+      const clock = t.mock.method(Date, "now", () => now);
+      const starting = [start({ name: "twin" }), start({ name: "twin" })];
+      await sleep(1000);
+      clock.mock.restore();
+      const twins = (await Promise.allSettled(starting)).flatMap(({ value }) => value ?? []);
+      const counts = { acknowledged: 0, inDoubt: 0 };
+      for (const db of [...twins, ...twins, ...twins]) {
+        const { outcome } = await db.gcounter("n").increment(1).catch((error) => error);
+        counts.acknowledged += Number(outcome === undefined);
+        counts.inDoubt += Number(outcome === "unknown");
+      }
+      const value = await peer.gcounter("n").get({ fresh: true });
+      assert.ok(counts.acknowledged >= 3 && value >= counts.acknowledged, `${value}, ${JSON.stringify(counts)}`);
+      assert.ok(value <= counts.acknowledged + counts.inDoubt);
     });
 
     check("a forwarded message causes a warning", async ({ start, channel, queue }) => {

@@ -179,6 +179,18 @@ describe("the store", { concurrency: true }, () => {
     assert.equal(bucket.requests.filter(isCommit).length - before, 1);
   });
 
+  test("a write waits for a store that stalls, and does not hold up a read", async (t) => {
+    const bucket = await MemoryBucket.start(t);
+    const db = await bucket.server("a");
+    await db.gcounter("n").increment();
+    await sleep(1100);
+    const stall = sleep(3000);
+    bucket.intercept = () => stall;
+    const write = db.gcounter("n").increment(1, { onRetry: assert.ifError });
+    assert.equal(await db.gcounter("n").get(), 1);
+    assert.equal(await write, 2);
+  });
+
   test("weak ETags work, and so does a store that accepts only unquoted ones", async (t) => {
     const [weak, unquoted] = [await MemoryBucket.start(t), await MemoryBucket.start(t)];
     weak.etagPrefix = "W/";

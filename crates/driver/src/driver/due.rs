@@ -60,7 +60,7 @@ impl<H: Host> Driver<H> {
                     || self.messages.have_arrived()
                     || self.log.has_batches()
                     || self.extend_until.is_some()
-                    || (!self.requests.is_empty() && self.has_caught_up(now) && self.may_serve_next(now))
+                    || (self.has_caught_up(now) && self.next_request(now).is_some())
             }
         }
     }

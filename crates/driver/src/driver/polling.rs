@@ -46,7 +46,8 @@ pub(super) struct PollingState {
     /// When the latest completed poll began, unless the replica has discarded its state since.
     polled: Option<Now>,
     has_reset: bool,
-    /// Whether a request has waited in vain since that poll. Later ones then do not wait.
+    /// Whether a request has waited in vain since that poll. Later ones that can fall back to the
+    /// local copy then do not wait.
     is_overdue: bool,
     /// The arrival of the latest request that needs a poll, on the monotonic clock.
     wanted: Option<Duration>,
@@ -76,8 +77,24 @@ impl PollingState {
         }
     }
 
-    fn is_silent(&self, now: Now) -> bool {
-        self.store.silent_since.is_some_and(|since| now.steady >= since + AWAY_AFTER)
+    fn is_ready<R>(&self, queued: &QueuedRequest<R>, now: Now) -> bool {
+        queued.arrived.is_none_or(|arrived| {
+            (self.satisfies(queued.recency, arrived) && !self.awaits_check(queued))
+                || self.deadline(queued.recency, arrived) <= now.steady
+        })
+    }
+
+    /// Returns when a request stops waiting for its poll. One that then fails waits longer than one
+    /// that falls back to the local copy. The time for which the store has been silent counts.
+    fn deadline(&self, recency: Recency, arrived: Now) -> Duration {
+        let silent_for = |limit: Duration| self.store.silent_since.map_or(Duration::MAX, |since| since + limit);
+        match recency {
+            _ if self.polled.is_none() => arrived.steady + RELOAD_MAX,
+            Recency::Latest => (arrived.steady + LATEST_WAIT_MAX).min(silent_for(LATEST_WAIT_MAX)),
+            _ if self.max_staleness.is_some() => arrived.steady + WAIT_MAX,
+            _ if self.is_overdue => arrived.steady,
+            _ => (arrived.steady + WAIT_MAX).min(silent_for(AWAY_AFTER)),
+        }
     }
 
     fn awaits_check<R>(&self, queued: &QueuedRequest<R>) -> bool {
@@ -235,28 +252,22 @@ impl<H: Host> Driver<H> {
         polling.wants_check = self.requests.iter().any(|it| polling.awaits_check(it));
     }
 
-    /// Returns when the first request stops waiting for a poll.
+    /// Returns when a request next stops waiting for a poll.
     pub(super) fn poll_deadline(&self) -> Option<Duration> {
-        let first = self.requests.front()?;
-        // A request must not keep the reads behind it waiting for longer than their own limit.
-        let read = self.requests.iter().take_while(|it| it.arrived.is_some()).find(|it| it.recency != Recency::Latest);
-        let for_read = read.and_then(|it| it.arrived).filter(|_| !self.is_unloaded()).map(|at| at.steady + WAIT_MAX);
-        let own = first.arrived?.steady + if self.is_unloaded() { RELOAD_MAX } else { LATEST_WAIT_MAX };
-        Some(for_read.map_or(own, |at| at.min(own)))
+        let polling = self.polling.as_ref()?;
+        self.requests.iter().filter_map(|it| Some(polling.deadline(it.recency, it.arrived?))).min()
     }
 
-    /// Returns whether the first request needs a turn now.
-    pub(super) fn may_serve_next(&self, now: Now) -> bool {
-        let (Some(polling), Some(first)) = (&self.polling, self.requests.front()) else { return true };
-        let may_fall_back = polling.polled.is_some() && polling.max_staleness.is_none();
-        first.arrived.is_none_or(|arrived| polling.satisfies(first.recency, arrived) && !polling.awaits_check(first))
-            || ((polling.is_overdue || polling.is_silent(now)) && may_fall_back)
-            || (!self.is_linked() && polling.polled.is_some())
-            || self.poll_deadline().is_some_and(|at| at <= now.steady)
+    /// Returns the position of the first request that needs a turn now. One that waits for a poll
+    /// does not hold up those behind it.
+    pub(super) fn next_request(&self, now: Now) -> Option<usize> {
+        let Some(polling) = &self.polling else { return (!self.requests.is_empty()).then_some(0) };
+        let has_failed = !self.is_linked() && polling.polled.is_some();
+        self.requests.iter().position(|it| has_failed || polling.is_ready(it, now))
     }
 
-    pub(super) fn pop_request(&mut self) -> Option<H::Request> {
-        let QueuedRequest { request, recency, arrived, .. } = self.requests.pop_front()?;
+    pub(super) fn take_request(&mut self, position: usize) -> Option<H::Request> {
+        let QueuedRequest { request, recency, arrived, .. } = self.requests.remove(position)?;
         if let Some((polling, arrived)) = self.polling.as_mut().zip(arrived) {
             polling.serving = Some((recency, arrived));
             polling.is_overdue |= !polling.satisfies(recency, arrived);

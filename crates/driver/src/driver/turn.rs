@@ -269,9 +269,7 @@ impl<H: Host> Driver<H> {
             self.idle_since = now.steady;
         }
         self.date_requests(now);
-        if self.requests.is_empty() || !self.may_serve_next(now) {
-            return Next;
-        }
+        let Some(position) = self.next_request(now) else { return Next };
         // A request extends the time for which the replica stays awake. Each extension must be
         // broadcast to the peers, so extend only when less than half of `awake_ms` remains.
         if let Lease::Invoked { awake_ms, .. } = self.policy.lease {
@@ -281,7 +279,7 @@ impl<H: Host> Driver<H> {
             }
         }
         self.idle_since = now.steady;
-        self.pop_request().map_or(Next, |request| More(Task::Invoke(request)))
+        self.take_request(position).map_or(Next, |request| More(Task::Invoke(request)))
     }
 
     fn tick(&mut self, now: Now) -> StepOutcome<H> {
