@@ -11,6 +11,7 @@ mod cursor;
 mod export;
 mod export_line;
 mod gate;
+pub(crate) mod group;
 mod header;
 mod hex;
 mod import;
@@ -120,6 +121,8 @@ pub(crate) enum CallKind {
     ReadMany(Vec<(String, DataType)>),
     /// Returns those of several reads whose responses have changed.
     Watch(watch::WatchList),
+    /// Runs many independent calls.
+    Group(group::Group),
     /// Lists keys with their values.
     Values(ValuesPage),
     /// Applies a single operation or a batch, in order and atomically.
@@ -146,6 +149,16 @@ pub(crate) enum CallKind {
     /// Requests that a snapshot be written to the broker log.
     Snapshot,
     OpenApi,
+}
+
+impl CallKind {
+    /// Returns whether the call writes data.
+    pub fn is_write(&self) -> bool {
+        match self {
+            Self::Group(group) => group.kind == group::GroupKind::Writes,
+            kind => matches!(kind, Self::Write { .. } | Self::Import(_)),
+        }
+    }
 }
 
 /// Selects the body of the response to a write.
@@ -182,8 +195,7 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
     let (context, _) = header::token(&request.headers, "dayfly-context")?.unwrap_or_default();
     let observed = header::observed(&request.headers)?.map(Rc::new);
     let freshness = header::freshness(&request.headers)?;
-    let is_read =
-        !matches!(kind, CallKind::Write { .. } | CallKind::Import(_) | CallKind::Snapshot | CallKind::Watch(_));
+    let is_read = !kind.is_write() && !matches!(kind, CallKind::Snapshot | CallKind::Watch(_));
     if freshness.is_some() && (!is_read || header::accepts_events(&request.headers)) {
         return Err(RequestError::BadRequest("dayfly-fresh is for reads, and not for writes or watches".into()));
     }
@@ -193,7 +205,7 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
         CallKind::Import(_) => (None, header::claim(&request.headers)),
         _ => (None, freshness.and_then(|_| header::claim(&request.headers))),
     };
-    let needs_broker = matches!(kind, CallKind::Write { .. }) || freshness.is_some();
+    let needs_broker = matches!(kind, CallKind::Write { .. } | CallKind::Group(_)) || freshness.is_some();
     let broker = if needs_broker { header::broker_need(&request.headers) } else { BrokerNeed::default() };
     Ok(ApiCall {
         after,

@@ -145,6 +145,8 @@ pub enum RequestError {
     NotFresh,
     /// The broker works, but has not returned the probe of a best-effort fresh read in time.
     SlowBroker,
+    /// A call of a group was not run, and must be sent alone.
+    NotGrouped,
     /// Too many writes are waiting for the broker.
     Busy,
     /// The store is fuller than the write's preference `store-percent` allows.
@@ -193,6 +195,7 @@ impl RequestError {
             Self::KeyReused | Self::KeyOutdated => (422, "key_reused"),
             Self::NotYet | Self::CutOff | Self::NotFresh | Self::LeasePending(_) => (503, "not_yet"),
             Self::Busy | Self::SlowBroker => (503, "busy"),
+            Self::NotGrouped => (503, "not_grouped"),
             Self::NoRights => (503, "no_rights"),
             Self::StoreFull | Self::AboveStoreShare | Self::KeysFull => (507, "store_full"),
             Self::InBatch(_, inner) | Self::InField(_, inner) => inner.status_and_code(),
@@ -241,7 +244,8 @@ impl RequestError {
                 .into(),
             Self::NoSuchPath => {
                 "unknown path; the API has /v1/data/TYPE/KEY, /v1/data, /v1/read, /v1/watch, /v1/batch, /v1/keys, \
-                /v1/views, /v1/triggers, /v1/export, /v1/import, /v1/members, /v1/status, /v1/usage and /v1/openapi.json"
+                /v1/group/reads, /v1/group/writes, /v1/views, /v1/triggers, /v1/export, /v1/import, /v1/members, \
+                /v1/status, /v1/usage and /v1/openapi.json"
                     .into()
             }
             Self::SlashInKey => "a key is one segment of the path; encode each / in its name as %2F. If a \
@@ -251,6 +255,7 @@ impl RequestError {
             Self::NoRights => "other replicas hold the rights to decrement this counter, or the broker did not \
                 confirm the counter lease; try again"
                 .into(),
+            Self::NotGrouped => "this call cannot run in its group, so nothing was applied; send it alone".into(),
             Self::LeasePending(DELETING) => "the deletion is in progress; send the request again to wait for it".into(),
             Self::LeasePending(_) => {
                 "the counter lease for this decrement is still pending, so nothing was applied; send \
@@ -279,8 +284,11 @@ impl RequestError {
             Self::KeyOutdated => {
                 "this idempotency-key has a lower sequence number than the last one used with its client id".into()
             }
-            Self::PayloadTooLarge => "the values of one operation exceed 65536 bytes; add many elements in several operations, and \
-                compress a single value or keep it elsewhere".into(),
+            Self::PayloadTooLarge => {
+                "the values of one operation exceed 65536 bytes; add many elements in several operations, and \
+                compress a single value or keep it elsewhere"
+                    .into()
+            }
             Self::BatchTooLarge(limit) => limit.message(),
             Self::BodyTooLarge => "the body exceeds 2097152 bytes; split it into smaller requests".into(),
             Self::ResponseTooLarge => "the requested values exceed 4 MiB in total; request fewer keys at a time".into(),
@@ -303,7 +311,8 @@ impl RequestError {
                 starting or cannot reach the broker or the combiner; retry on any replica"
                 .into(),
             Self::AboveStoreShare => "the store is too full for cache entries, which must leave room for other data; \
-                delete some, or raise store-mib".into(),
+                delete some, or raise store-mib"
+                .into(),
             Self::SlowBroker => "the broker or bucket is too slow to confirm that this read is fresh; retry it".into(),
             Self::CutOff => "this replica is still starting or cannot reach the broker, so it did not apply this \
                 attempt; retry on any replica, with the same idempotency-key"

@@ -7,9 +7,9 @@
 //!
 //! [`Replica`] only routes events to the features, in the right order. Its methods are grouped by
 //! the kind of event: the lifecycle here, frames in `incoming`, timers in `deadlines`, HTTP in
-//! `requests`, `client_writes` and `status`, checkpoints and the log in `stored`, a bucket's log in
-//! `bucket`, a shared store in `shared_store`, instance recycling in `recycling`, and the remaining
-//! WIT interfaces in `interfaces`.
+//! `requests`, `client_writes`, `groups` and `status`, checkpoints and the log in `stored`, a
+//! bucket's log in `bucket`, a shared store in `shared_store`, instance recycling in `recycling`,
+//! and the remaining WIT interfaces in `interfaces`.
 
 mod bucket;
 mod client_writes;
@@ -20,6 +20,7 @@ mod deletions;
 mod expiry;
 mod folding;
 mod fresh_reads;
+mod groups;
 mod idempotency;
 mod import;
 mod incoming;
@@ -362,6 +363,7 @@ impl Replica {
         if request.is_head() {
             response.body.clear();
         }
+        response.headers.extend(response.token.take().map(|token| ("dayfly-context".into(), token.to_text())));
         response.headers.push(("dayfly-replica".into(), self.node.name.clone()));
         if !is_complete {
             response.headers.push(("dayfly-complete".into(), "false".into()));

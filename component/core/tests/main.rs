@@ -1,6 +1,7 @@
 //! The core's integration and property tests.
 
 mod allocation;
+mod groups;
 mod journal;
 mod layers;
 mod lifecycle;

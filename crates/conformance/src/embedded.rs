@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use crate::scenario::{ConformanceScenario, parse};
 
 /// Name and content of each file in `crates/conformance/scenarios`, sorted by name.
-const FILES: [(&str, &str); 31] = [
+const FILES: [(&str, &str); 32] = [
     ("batch.toml", include_str!("../scenarios/batch.toml")),
     ("bootstrap.toml", include_str!("../scenarios/bootstrap.toml")),
     ("bounded.toml", include_str!("../scenarios/bounded.toml")),
@@ -22,6 +22,7 @@ const FILES: [(&str, &str); 31] = [
     ("flags.toml", include_str!("../scenarios/flags.toml")),
     ("frames.toml", include_str!("../scenarios/frames.toml")),
     ("freeze.toml", include_str!("../scenarios/freeze.toml")),
+    ("groups.toml", include_str!("../scenarios/groups.toml")),
     ("hosts.toml", include_str!("../scenarios/hosts.toml")),
     ("idempotency.toml", include_str!("../scenarios/idempotency.toml")),
     ("keys.toml", include_str!("../scenarios/keys.toml")),

@@ -153,7 +153,7 @@ impl ScenarioExecutor {
         check_form(&response, self.backend.name_of(label)?.as_deref())
             .with_context(|| describe_response(label, &response))?;
         let may_write = matches!(request.method.as_str(), "POST" | "PUT" | "DELETE")
-            && !matches!(&*request.path, "/v1/read" | "/v1/watch");
+            && !matches!(&*request.path, "/v1/read" | "/v1/watch" | "/v1/group/reads");
         let writes = may_write && response.status < 400;
         if writes {
             ensure!(

@@ -36,7 +36,8 @@ impl Disclosure {
         if status >= 500 || matches!(path, "/v1/status" | "/v1/members" | "/v1/openapi.json") {
             return None;
         }
-        let is_read = matches!(method, "GET" | "HEAD" | "OPTIONS") || matches!(path, "/v1/read" | "/v1/watch");
+        let is_read = matches!(method, "GET" | "HEAD" | "OPTIONS")
+            || matches!(path, "/v1/read" | "/v1/watch" | "/v1/group/reads");
         Some(if is_read || status >= 300 { Self::Observation } else { Self::Acknowledgement })
     }
 }

@@ -10,6 +10,7 @@ use dayfly_core::http::Request;
 use dayfly_core::replica::Replica;
 use dayfly_core::time::{Timestamp, Turn};
 use dayfly_engine::contract;
+use serde_json::{Value, json};
 use wasmtime::component::{Component, ComponentType, Linker, Lower};
 use wasmtime::{Engine, OptLevel, Store, StoreContextMut};
 
@@ -19,6 +20,7 @@ const CLUSTER: &str = "work";
 const NOW_MS: u64 = 1_800_000_000_000;
 const KEYS: u64 = 1_000;
 const CLIENTS: u64 = 128;
+const GROUP_CALLS: u64 = 50;
 
 /// A replica whose work is counted. Its clock stands still, and each write gets a separate frame.
 trait CountedReplica {
@@ -31,7 +33,7 @@ trait CountedReplica {
 }
 
 /// Returns the mean work of each kind of call.
-fn measure(mut writer: impl CountedReplica, mut reader: impl CountedReplica) -> [(&'static str, u64); 4] {
+fn measure(mut writer: impl CountedReplica, mut reader: impl CountedReplica) -> [(&'static str, u64); 6] {
     let mut totals = [0; 4];
     let [read, write, keyed_write, merge] = &mut totals;
     let mut token = None;
@@ -41,8 +43,7 @@ fn measure(mut writer: impl CountedReplica, mut reader: impl CountedReplica) -> 
         let is_keyed = round % 2 == 1;
         let mut headers = vec![("content-type".to_owned(), "application/json".to_owned())];
         if is_keyed {
-            let client = dayfly_core::digest::mix(number % CLIENTS);
-            headers.push(("idempotency-key".into(), format!("dayfly-seq:{client:024x}:{number}")));
+            headers.push(("idempotency-key".into(), sequenced_key(number)));
             headers.extend(token.take().map(|token| ("dayfly-after".to_owned(), token)));
         }
         let body = br#"{"increment":1}"#.to_vec();
@@ -65,7 +66,51 @@ fn measure(mut writer: impl CountedReplica, mut reader: impl CountedReplica) -> 
         }
     }
     let [read, write, keyed_write, merge] = totals.map(|total| total.div_ceil(KEYS));
-    [("read", read), ("write", write), ("keyed_write", keyed_write), ("merge", merge)]
+    let grouped_write = mean_work(&mut writer, (0..KEYS / GROUP_CALLS).map(group));
+    // The first round creates the keys.
+    let [_, ttl_write] = [(); 2].map(|()| mean_work(&mut writer, (0..KEYS).map(rate_limit_hit)));
+    [
+        ("read", read),
+        ("write", write),
+        ("keyed_write", keyed_write),
+        ("merge", merge),
+        ("grouped_write", grouped_write),
+        ("ttl_write", ttl_write),
+    ]
+}
+
+fn sequenced_key(number: u64) -> String {
+    format!("dayfly-seq:{:024x}:{number}", dayfly_core::digest::mix(number % CLIENTS))
+}
+
+fn post(path: String, body: String) -> Request {
+    Request { method: "POST".into(), path, body: body.into(), ..Request::default() }
+}
+
+/// Returns a group of increments with idempotency keys.
+fn group(index: u64) -> Request {
+    let call = |number| {
+        let path = format!("/v1/data/gcounter/key-{}", number * 7_919 % KEYS);
+        let headers = json!({"idempotency-key": sequenced_key(4 * KEYS + number)});
+        json!({"method": "POST", "path": path, "headers": headers, "body": {"increment": 1}})
+    };
+    let calls = (index * GROUP_CALLS..(index + 1) * GROUP_CALLS).map(call);
+    post("/v1/group/writes".into(), Value::from_iter(calls).to_string())
+}
+
+fn rate_limit_hit(key: u64) -> Request {
+    post(format!("/v1/data/pncounter/hits-{key}"), r#"{"increment":1,"expires_in":600,"ttl_if_none":true}"#.into())
+}
+
+/// Returns the work per key of requests that together write `KEYS` keys.
+fn mean_work(writer: &mut impl CountedReplica, requests: impl Iterator<Item = Request>) -> u64 {
+    let mut total = 0;
+    for request in requests {
+        let (_, frames) = counted(writer, &mut total, |it| it.invoke(request));
+        assert_eq!(frames.len(), 1);
+        counted(writer, &mut total, |it| it.confirm(frames[0].0));
+    }
+    total.div_ceil(KEYS)
 }
 
 fn counted<R: CountedReplica, T>(replica: &mut R, total: &mut u64, call: impl FnOnce(&mut R) -> T) -> T {

@@ -8,6 +8,7 @@ use dayfly_crypto::{
     fingerprint,
 };
 
+use super::group::{self, Group};
 use super::watch::{self, WatchList};
 use super::{ApiResponse, CallKind, ExportLine, WriteResponseKind, header, parse, scope};
 use crate::effect::Effects;
@@ -133,6 +134,8 @@ impl AuthGate {
             };
             if request.method == "POST" && request.path == watch::PATH {
                 WatchList::parse(request)?.authorize(check)?;
+            } else if group::is_group(request) {
+                Group::parse(request)?.authorize(check)?;
             } else {
                 check(request)?;
             }
@@ -272,7 +275,9 @@ fn check_rights(claims: &AccessClaims, request: &Request) -> Result<(), RequestE
                 Ok(())
             })
         }
-        Ok(CallKind::Watch(_)) => Err(RequestError::Forbidden("each watch needs its own check".into())),
+        Ok(CallKind::Watch(_) | CallKind::Group(_)) => {
+            Err(RequestError::Forbidden("each watch or call needs its own check".into()))
+        }
         Ok(CallKind::OpenApi) => Ok(()),
         // An unknown path may be one of the host's own routes, so it requires the admin right.
         Ok(

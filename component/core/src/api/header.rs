@@ -15,6 +15,16 @@ fn all<'h>(headers: &'h Headers, name: &'h str) -> impl Iterator<Item = &'h str>
     headers.iter().filter(move |(other, _)| other.eq_ignore_ascii_case(name)).map(|(_, value)| trimmed(value))
 }
 
+/// Returns the first of `names` that is among the headers.
+pub fn find_any<'n>(headers: &Headers, names: &[&'n str]) -> Option<&'n str> {
+    names.iter().copied().find(|name| all(headers, name).next().is_some())
+}
+
+/// Returns whether `prefer` has a preference that only a host can honour.
+pub fn has_host_preference(headers: &Headers) -> bool {
+    ["confirm", "outage", "wait"].into_iter().any(|name| preference(headers, name).is_some())
+}
+
 /// Strips the spaces and tabs that HTTP allows around header values.
 fn trimmed(text: &str) -> &str {
     text.trim_matches([' ', '\t'])

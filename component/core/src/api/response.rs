@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::api::header::{ABSENT, LEASE};
 use crate::api::page::{MembersPage, NamesPage};
+use crate::api::token::SessionToken;
 use crate::api::view::{MemberView, StatusView};
 use crate::error::RequestError;
 use crate::time::Timestamp;
@@ -28,6 +29,8 @@ pub struct ApiResponse {
     pub body: Vec<u8>,
     /// Whether the body is the result of a view that has not yet processed all existing data.
     pub is_backfilling: bool,
+    /// The session token after a write, which becomes the header `dayfly-context`.
+    pub token: Option<SessionToken>,
 }
 
 impl From<RequestError> for ApiResponse {
@@ -88,7 +91,7 @@ impl ApiResponse {
 
     /// Builds a 204 response without a body.
     pub fn no_content() -> Self {
-        Self { status: 204, headers: Vec::new(), body: Vec::new(), is_backfilling: false }
+        Self { status: 204, headers: Vec::new(), body: Vec::new(), is_backfilling: false, token: None }
     }
 
     /// Builds the response to a batch: the number of operations applied and, if requested, whether
@@ -195,7 +198,7 @@ impl ApiResponse {
     pub fn json(status: u16, body: Vec<u8>) -> Self {
         let mut headers = Vec::with_capacity(4);
         headers.push(("content-type".to_owned(), "application/json".to_owned()));
-        Self { status, headers, body, is_backfilling: false }
+        Self { status, headers, body, is_backfilling: false, token: None }
     }
 
     pub fn serialize(status: u16, body: &impl Serialize) -> Self {
@@ -278,7 +281,7 @@ mod tests {
     fn no_content_is_empty() {
         assert_eq!(
             ApiResponse::no_content(),
-            ApiResponse { status: 204, headers: Vec::new(), body: Vec::new(), is_backfilling: false }
+            ApiResponse { status: 204, headers: Vec::new(), body: Vec::new(), is_backfilling: false, token: None }
         );
     }
 

@@ -1,5 +1,6 @@
 //! The route table, which is used both to dispatch requests and to generate the OpenAPI document.
 
+use super::group::{self, Group};
 use super::header::{self, ReturnPreference};
 use super::watch::{self, WatchList};
 use super::{
@@ -65,7 +66,14 @@ const DEFINE: ApiRoute = ApiRoute {
     ..WRITE
 };
 
-pub static ROUTES: [ApiRoute; 23] = [
+const GROUP: ApiRoute = ApiRoute {
+    body: Some("Group"),
+    response: Some("GroupResults"),
+    parse: |request, _| Group::parse(request).map(CallKind::Group),
+    ..WRITE
+};
+
+pub static ROUTES: [ApiRoute; 25] = [
     ApiRoute {
         path: KEY_PATH,
         id: "read_{type}",
@@ -124,6 +132,20 @@ pub static ROUTES: [ApiRoute; 23] = [
         response: Some("Applied"),
         parse: batch,
         ..WRITE
+    },
+    ApiRoute {
+        path: group::READS_PATH,
+        id: "group_reads",
+        summary: "Run many independent reads",
+        headers: &["dayfly-after", "dayfly-fresh", "prefer"],
+        ..GROUP
+    },
+    ApiRoute {
+        path: group::WRITES_PATH,
+        id: "group_writes",
+        summary: "Run many independent writes",
+        headers: &["dayfly-after", "dayfly-context", "prefer"],
+        ..GROUP
     },
     ApiRoute {
         path: "/v1/keys",

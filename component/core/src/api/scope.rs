@@ -9,7 +9,7 @@
 
 use dayfly_crypto::{AccessClaims, Right, fingerprint};
 
-use super::{CallKind, header, hex, parse};
+use super::{CallKind, group, header, hex, parse};
 use crate::http::Request;
 
 const PARAMETER: &str = "dayfly-scope=";
@@ -23,7 +23,8 @@ pub fn attach(request: &mut Request, claims: &AccessClaims) {
     while let (query, Some(_)) = split(&request.query) {
         request.query.truncate(query.len());
     }
-    let subject = claims.sub.as_ref().filter(|_| matches!(header::idempotency_key(request), Ok(Some(_))));
+    let may_have_key = || request.path == group::WRITES_PATH || matches!(header::idempotency_key(request), Ok(Some(_)));
+    let subject = claims.sub.as_ref().filter(|_| may_have_key());
     let scope = match subject {
         Some(subject) => hex::encode(&fingerprint(&subject.to_string())[..HASH_BYTES]),
         None if must_hide_other_types(request, claims) => hex::encode(&[0; HASH_BYTES]),
@@ -36,8 +37,11 @@ pub fn attach(request: &mut Request, claims: &AccessClaims) {
 /// Returns whether the request reads a name that the token may not read with every type. Event
 /// streams are exempt, because they never mention other types.
 fn must_hide_other_types(request: &Request, claims: &AccessClaims) -> bool {
-    if !matches!(&*request.method, "GET" | "HEAD") || claims.grants.iter().all(|grant| grant.types.is_none()) {
+    if claims.grants.iter().all(|grant| grant.types.is_none()) {
         return false;
+    }
+    if !matches!(&*request.method, "GET" | "HEAD") {
+        return request.path == group::READS_PATH;
     }
     let Ok(CallKind::Read { name, options, .. }) = parse(request).map(|call| call.kind) else { return false };
     !options.or_empty && !claims.permit(Right::Read, &name, None)

@@ -149,6 +149,11 @@ impl Outbox {
             || self.unsettled_bytes + waiting.1 >= UNSETTLED_MAX_BYTES
     }
 
+    /// Returns the id of the frame that will carry the current batch.
+    pub fn batch_id(&self) -> Option<FrameId> {
+        self.batch.as_ref().map(|batch| batch.id)
+    }
+
     /// Returns whether a write of `wire_bytes` would overflow the current batch.
     pub fn is_full_for(&self, wire_bytes: usize, fill_bytes: usize) -> bool {
         self.batch.as_ref().is_some_and(|batch| batch.wire_bytes + wire_bytes > fill_bytes)

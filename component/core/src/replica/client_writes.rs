@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::node::writes::AppliedWrite;
+use super::node::writes::{AppliedWrite, FrameSharing};
 use super::{Replica, folding, idempotency, tokens, views};
 use crate::api::{ApiResponse, SessionToken, WriteResponseKind};
 use crate::effect::FrameId;
@@ -33,6 +33,10 @@ impl Replica {
         // write would now be rejected.
         let maybe_used = idempotency_key.as_ref().filter(|it| !it.is_newest(&self.node.store));
         let earlier = maybe_used.and_then(|it| it.first_record(&self.node.store));
+        if earlier.is_some() && self.node.writer.sharing != FrameSharing::Off {
+            // The response to a retry waits for the frame of its first attempt.
+            return Err(RequestError::NotGrouped);
+        }
         if earlier.is_none() && *claim != Some(DELETING) && (self.node.outbox.is_busy() || self.node.log.is_full()) {
             return Err(RequestError::Busy);
         }
@@ -98,7 +102,7 @@ impl Replica {
         if let Some(seen) = self.node.store.seen(writer) {
             context.insert(writer, Seq(seen.max()));
         }
-        response.headers.push(("dayfly-context".into(), context.to_text()));
+        response.token = Some(context);
         Ok((response, after))
     }
 

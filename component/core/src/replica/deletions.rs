@@ -33,6 +33,12 @@ impl Deletions {
         self.0.is_empty()
     }
 
+    /// Returns whether the operation is, or would be, applied in slices.
+    pub fn is_sliced(&self, node: &Node, operation: &KeyOperation) -> bool {
+        self.0.iter().any(|it| it.operation == *operation)
+            || Removal::if_large(&node.store, &operation.0, operation.1, &operation.2).is_some()
+    }
+
     /// Succeeds if the operation can be applied in one step. Otherwise starts to remove it in
     /// slices, and returns the error that parks the request.
     pub fn admit(

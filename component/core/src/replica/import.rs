@@ -77,10 +77,9 @@ impl Replica {
             let written;
             (written, after) =
                 self.write(operations, (WriteResponseKind::Minimal, 0), context, (None, idempotency_key, claim), turn)?;
-            let token = written.headers.iter().find(|(name, _)| name == "dayfly-context");
-            context = token.and_then(|(_, text)| SessionToken::from_text(text)).expect("a write returns a token");
+            context = written.token.expect("a write returns a token");
         }
-        response.headers.push(("dayfly-context".into(), context.to_text()));
+        response.token = Some(context);
         Ok((response, after.or_else(|| self.node.last_unconfirmed(turn))))
     }
 

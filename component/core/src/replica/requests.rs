@@ -1,5 +1,6 @@
 //! Dispatches each parsed HTTP request to the code that serves it.
 
+use super::node::writes::FrameSharing;
 use super::{Replica, idempotency, tokens, triggers, views};
 use crate::api::{
     ApiCall, ApiResponse, BrokerNeed, CallKind, Freshness, RESPONSE_MAX_BYTES, ReadExtent, ReadOptions, ReadSelection,
@@ -60,7 +61,7 @@ impl Replica {
         // The instance has memory for several copies of the store.
         let store_bytes = usize::try_from(self.node.config.store_bytes).unwrap_or(usize::MAX).max(RESPONSE_MAX_BYTES);
         let max_bytes = call.response_max_bytes.map_or(store_bytes, |it| it.min(store_bytes));
-        if matches!(call.kind, CallKind::Write { .. } | CallKind::Import(_)) {
+        if call.kind.is_write() && self.node.writer.sharing == FrameSharing::Off {
             self.maintain_log(turn);
         }
         let response = match call.kind {
@@ -100,6 +101,9 @@ impl Replica {
                 let response = ApiResponse::read_many(&self.node.store, &keys)?.with_etag();
                 let keys = keys.iter().map(|(name, data_type)| (&**name, *data_type));
                 tokens::attach(&self.node, response, (call.context, call.after), keys, turn.now)
+            }
+            CallKind::Group(group) => {
+                return Ok(self.run_group(&group, ApiCall { kind: CallKind::Status, ..call }, turn));
             }
             CallKind::Watch(list) => self.poll_watches(&list, turn)?,
             CallKind::Values(page) => {

@@ -69,6 +69,7 @@ impl WatchScope {
             CallKind::Members(_) => Self::Members,
             CallKind::View { name, .. } => Self::View(name),
             CallKind::Watch(_)
+            | CallKind::Group(_)
             | CallKind::Export(_)
             | CallKind::Import(_)
             | CallKind::Status

@@ -64,6 +64,11 @@ impl KeyNamespace {
                 *target = format!("{}?{}", read.path, read.query).into();
             }
             prefixed.body = body.to_string().into_bytes();
+        } else if request.path.starts_with("/v1/group/")
+            && let Ok(mut calls) = serde_json::from_slice::<Vec<Value>>(&request.body)
+        {
+            calls.iter_mut().for_each(|call| self.prefix_call(call));
+            prefixed.body = Value::from(calls).to_string().into_bytes();
         } else if request.path == "/v1/import"
             && let Ok(lines) = serde_json::from_slice::<Vec<String>>(&request.body)
         {
@@ -85,12 +90,28 @@ impl KeyNamespace {
         prefixed
     }
 
+    /// Prefixes the names in one call of a group.
+    fn prefix_call(&mut self, call: &mut Value) {
+        let Some(target) = call["path"].as_str() else { return };
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let body = call.get("body").map_or_else(Vec::new, |body| body.to_string().into_bytes());
+        let request = TestRequest { path: path.into(), query: query.into(), body, ..TestRequest::default() };
+        let prefixed = self.prefix_request(&request);
+        call["path"] = format!("{}?{}", prefixed.path, prefixed.query).into();
+        if let Ok(body) = serde_json::from_slice(&prefixed.body) {
+            call["body"] = body;
+        }
+        if let Some(Value::String(key)) = call.pointer_mut("/headers/idempotency-key") {
+            *key = self.prefix_idempotency_key(key);
+        }
+    }
+
     /// Strips the prefix from the names in a response.
     pub fn strip_response(&self, response: TestResponse) -> TestResponse {
         let Ok(mut body) = response.json() else { return response };
-        if body.get("view").or(body.get("trigger")).or(body.get("lines")).or(body.get("changes")).is_some() {
-            // Prefixed key names can appear anywhere in a response about a view, a trigger or
-            // watches, so remove the prefix from the whole JSON text.
+        if ["view", "trigger", "lines", "changes", "results"].iter().any(|name| body.get(name).is_some()) {
+            // Prefixed key names can appear anywhere in a response about a view, a trigger, watches
+            // or a group, so remove the prefix from the whole JSON text.
             return self.strip_everywhere(response);
         }
         let restore_key = |key: &mut Value| {

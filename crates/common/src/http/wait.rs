@@ -87,7 +87,7 @@ fn timeout(preferences: &str) -> Option<Duration> {
 
 /// Returns whether a request is read-only, and therefore safe to evaluate repeatedly.
 pub fn is_read(method: &str, path: &str) -> bool {
-    matches!(method, "GET" | "HEAD") || method == "POST" && matches!(path, "/v1/read" | "/v1/watch")
+    matches!(method, "GET" | "HEAD") || method == "POST" && matches!(path, "/v1/read" | "/v1/watch" | "/v1/group/reads")
 }
 
 /// Returns whether a long poll should keep waiting after this response: the value is unchanged

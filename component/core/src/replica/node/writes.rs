@@ -24,6 +24,24 @@ use crate::wire::formats::Formats;
 /// The maximum number of removals in one transaction, so that it fits in the smallest frame.
 pub const REMOVALS_MAX: usize = 64;
 
+/// The frame that the client writes of a group must share.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FrameSharing {
+    /// No group is being served.
+    #[default]
+    Off,
+    /// The group has changed nothing yet.
+    Undecided,
+    Frame(FrameId),
+}
+
+/// What a transaction does if the pending frame has no room for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum IfFull {
+    Send,
+    Fail,
+}
+
 /// The state for making local writes.
 pub struct LocalWriter {
     /// The current writer id, or `None` before the first write.
@@ -33,6 +51,7 @@ pub struct LocalWriter {
     pub former_totals: FormerTotals,
     /// The limits for the idempotency records of new writes.
     pub key_retention: IdempotencyRetention,
+    pub sharing: FrameSharing,
 }
 
 impl LocalWriter {
@@ -43,6 +62,7 @@ impl LocalWriter {
             clock: Clock::default(),
             former_totals: FormerTotals::new(store_bytes),
             key_retention: IdempotencyRetention::new(KeyLimits::default(), store_bytes),
+            sharing: FrameSharing::Off,
         }
     }
 }
@@ -135,8 +155,16 @@ impl Node {
             self.flush_all(turn);
         }
         let writer = self.own_writer(turn);
-        let (made, (changed, found)) = self.transact(writer, observed, run, turn)?;
+        let if_full = match self.writer.sharing {
+            FrameSharing::Off | FrameSharing::Undecided => IfFull::Send,
+            FrameSharing::Frame(frame) if self.outbox.batch_id() == Some(frame) => IfFull::Fail,
+            FrameSharing::Frame(_) => return Err(RequestError::NotGrouped),
+        };
+        let (made, (changed, found)) = self.run_transaction(writer, observed, run, if_full, turn)?;
         let after = made.map(|made| self.outbox.add(PendingWrite { idempotency_key, ..made }));
+        if let (FrameSharing::Undecided, Some(frame)) = (self.writer.sharing, after) {
+            self.writer.sharing = FrameSharing::Frame(frame);
+        }
         if !found.is_empty() {
             self.pass_on(&found, turn);
             self.flush_all(turn);
@@ -169,6 +197,17 @@ impl Node {
         writer: WriterId,
         observed: Option<&ObservedContext>,
         run: impl Fn(&mut Write<'_>, Stamp) -> Result<T, RequestError>,
+        turn: &mut Turn<'_>,
+    ) -> Result<(Option<PendingWrite>, T), RequestError> {
+        self.run_transaction(writer, observed, run, IfFull::Send, turn)
+    }
+
+    fn run_transaction<T>(
+        &mut self,
+        writer: WriterId,
+        observed: Option<&ObservedContext>,
+        run: impl Fn(&mut Write<'_>, Stamp) -> Result<T, RequestError>,
+        if_full: IfFull,
         turn: &mut Turn<'_>,
     ) -> Result<(Option<PendingWrite>, T), RequestError> {
         let stamp = self.writer.clock.tick(turn.now);
@@ -213,6 +252,9 @@ impl Node {
             // write replaces a pending entry A with B. The frame would show A as removed, and
             // losing the next frame would leave peers with neither A nor B.
             drop(write);
+            if if_full == IfFull::Fail {
+                return Err(RequestError::NotGrouped);
+            }
             self.flush_all(turn);
         };
         if made.dots.is_empty() {

@@ -1,0 +1,94 @@
+//! Serves a group: runs its calls in order, and returns the result of each.
+//!
+//! A response can wait for only one frame, so all writes of a group share one. A call that cannot
+//! be part of it, or that would have to wait, is not applied. The client then sends it alone.
+
+use super::Replica;
+use super::node::writes::FrameSharing;
+use crate::api::group::{Group, GroupKind, GroupResults};
+use crate::api::{ApiCall, ApiResponse, CallKind};
+use crate::effect::FrameId;
+use crate::error::RequestError;
+use crate::http::Request;
+use crate::time::Turn;
+use crate::types::rights;
+
+/// Once the results have this size, the remaining calls are not run.
+const RESULTS_MAX_BYTES: usize = 256 << 10;
+/// An estimate of what a write adds to a frame, apart from its path and body.
+const WRITE_OVERHEAD_BYTES: usize = 160;
+
+impl Replica {
+    /// `shared` has the headers of the group.
+    pub(super) fn run_group(
+        &mut self,
+        group: &Group,
+        mut shared: ApiCall,
+        turn: &mut Turn<'_>,
+    ) -> (ApiResponse, Option<FrameId>) {
+        if group.kind == GroupKind::Writes {
+            self.make_room_for(&group.calls, turn);
+        }
+        self.node.writer.sharing = FrameSharing::Undecided;
+        let (mut results, mut after, mut has_written) = (GroupResults::default(), None, false);
+        for request in &group.calls {
+            let call = group.kind.parse_call(request);
+            match call.and_then(|call| self.run_grouped(call, &shared, results.bytes(), turn)) {
+                Ok((mut response, frame)) => {
+                    if let Some(token) = response.token.take() {
+                        (shared.context, has_written) = (token, true);
+                    }
+                    after = frame.or(after);
+                    results.push(&response);
+                }
+                Err(error) => results.push(&ApiResponse::error(&error)),
+            }
+        }
+        if let FrameSharing::Frame(frame) = std::mem::take(&mut self.node.writer.sharing) {
+            after = Some(frame);
+        }
+        (ApiResponse { token: has_written.then_some(shared.context), ..results.finish() }, after)
+    }
+
+    /// Sends the pending writes if those of the group might not fit beside them.
+    fn make_room_for(&mut self, calls: &[Request], turn: &mut Turn<'_>) {
+        let bytes = calls.iter().map(|call| call.path.len() + call.body.len() + WRITE_OVERHEAD_BYTES).sum();
+        if self.node.outbox.is_full_for(bytes, self.node.config.frame_bytes as usize) {
+            self.node.flush_all(turn);
+        }
+    }
+
+    fn run_grouped(
+        &mut self,
+        call: ApiCall,
+        shared: &ApiCall,
+        used_bytes: usize,
+        turn: &mut Turn<'_>,
+    ) -> Result<(ApiResponse, Option<FrameId>), RequestError> {
+        if used_bytes > RESULTS_MAX_BYTES || self.node.store.has_worked_long() || self.may_have_to_wait(&call.kind) {
+            return Err(RequestError::NotGrouped);
+        }
+        let is_read = !matches!(call.kind, CallKind::Write { .. });
+        let call = ApiCall {
+            // The group has been checked against this token. A read adds it to its own.
+            after: if is_read { shared.after.clone() } else { None },
+            context: shared.context.clone(),
+            scope: shared.scope.clone(),
+            broker: shared.broker,
+            response_max_bytes: shared.response_max_bytes.map(|max| max.saturating_sub(used_bytes)),
+            ..call
+        };
+        match self.handle_call(call, turn) {
+            Err(RequestError::LeasePending(_)) => Err(RequestError::NotGrouped),
+            Err(RequestError::ValueTooLarge) if used_bytes > 0 => Err(RequestError::NotGrouped),
+            result => result,
+        }
+    }
+
+    /// Returns whether a call may need a counter lease, or begin a deletion in slices.
+    fn may_have_to_wait(&self, call: &CallKind) -> bool {
+        let CallKind::Write { operations, .. } = call else { return false };
+        let is_sliced = matches!(&operations[..], [operation] if self.deletions.is_sliced(&self.node, operation));
+        is_sliced || !rights::needed_by(operations).is_empty()
+    }
+}
