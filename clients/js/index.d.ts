@@ -113,6 +113,11 @@ export interface Options extends Omit<ReadOptions, "signal"> {
    */
   idempotency?: boolean;
   /**
+   * Whether concurrent calls share a request. Default: true in browsers, and in Node unless the
+   * global `fetch` has been replaced. Edge runtimes never group calls.
+   */
+  grouping?: boolean;
+  /**
    * A session token from `session.export()`. If false, the client does not guarantee
    * read-your-writes.
    */

@@ -22,7 +22,16 @@ import { CALL_OPTIONS, query, READ_OPTIONS, Transport, WRITE_OPTIONS } from "./t
 import { WITH_DEADLINES } from "./urgent.js";
 import { watch, WATCH_OPTIONS } from "./watch.js";
 
-const CONNECTION_OPTIONS = ["token", "tokenHeader", "headers", "fetch", "timeoutMs", "deadlineMs", "onRetry"];
+const CONNECTION_OPTIONS = [
+  "token",
+  "tokenHeader",
+  "headers",
+  "fetch",
+  "timeoutMs",
+  "deadlineMs",
+  "onRetry",
+  "grouping",
+];
 const DATA_OPTIONS = ["idempotency", "session", "lossTimeoutMs", "acceptIncomplete", "exactNumbers", "fresh"];
 
 /** The key of an internal property. It is registered, because there may be several copies of this module. */

@@ -39,7 +39,8 @@ export function isControlFlow(/** @type {any} */ thrown) {
 /** Rejects unknown options, so that a misspelling such as `expires_in` is not silently ignored. */
 export function checkOptions(options, names) {
   if (typeof options !== "object" || options === null) throw new TypeError("options must be an object");
-  for (const [name, value] of Object.entries(options)) {
+  for (const name of Object.keys(options)) {
+    const value = options[name];
     if (!names.includes(name)) throw new TypeError(`unknown option ${name}; valid options are ${names.join(", ")}`);
     if (name.endsWith("Ms") && value !== undefined && !(typeof value === "number" && value > 0)) {
       throw new TypeError(`${name} must be a number above 0`);

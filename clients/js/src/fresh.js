@@ -28,7 +28,7 @@ export function freshHeader({ path, write, stream, until }, fresh) {
 /**
  * Returns an error if a read had to be fresh, but the server ignored that.
  * @param {string} url
- * @param {Pick<Headers, "get">} request
+ * @param {Map<string, string>} request
  * @param {Pick<Headers, "get">} response
  */
 export function freshnessError(url, request, response) {

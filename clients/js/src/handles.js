@@ -10,6 +10,7 @@ import { watch, WATCH_OPTIONS } from "./watch.js";
 /** The causal context of a read that observed nothing. Used for 404 responses, which carry none. */
 const NOTHING_OBSERVED = "01-01-";
 const PAGE_SIZE = 100;
+const UPDATE_OPTIONS = [...WRITE_OPTIONS, "expiresIn", "expiresAt", "ttlIfNone", "minimal"];
 
 class Handle {
   #transport;
@@ -89,7 +90,7 @@ class Handle {
 
   /** Sends an operation, and returns the body of the response. */
   async _post(operation, argument, options) {
-    checkOptions(options, [...WRITE_OPTIONS, "expiresIn", "expiresAt", "ttlIfNone", "minimal"]);
+    checkOptions(options, UPDATE_OPTIONS);
     if (argument === undefined) throw new TypeError(`${operation} needs a value`);
     const { expiresIn, expiresAt, ttlIfNone, minimal } = options;
     const body = toWire({ [operation]: argument, expiresIn, expiresAt, ttlIfNone });
@@ -101,7 +102,7 @@ class Handle {
     const json = await this._post(operation, argument, options);
     try {
       const { signal, deadlineMs } = options;
-      await readRest(this.#transport, this.#path, json, {}, { signal, deadlineMs, fresh: false });
+      if (json?.next) await readRest(this.#transport, this.#path, json, {}, { signal, deadlineMs, fresh: false });
     } catch (cause) {
       const message = `the write was applied, but reading the new value failed: ${cause}`;
       throw Object.assign(new DayflyError("value_unread", message, { cause }), { outcome: "unknown" });

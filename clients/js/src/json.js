@@ -24,7 +24,7 @@ brand(JsonNumber, "JsonNumber");
 export function parse(text, { exactNumbers = false } = {}) {
   // This also checks the syntax, so the code below sees only valid JSON.
   const rounded = JSON.parse(text);
-  if (!exactNumbers && !/\d{16}/.test(text)) return rounded;
+  if (!exactNumbers && !hasLongNumber(text)) return rounded;
   const tokens = text.match(TOKENS);
   let at = 0;
   const until = (end, read) => {
@@ -45,6 +45,12 @@ export function parse(text, { exactNumbers = false } = {}) {
   return next();
 }
 
+/** Returns true if a number may not be a safe integer, and for few texts without one. */
+function hasLongNumber(/** @type {string} */ text) {
+  // The first test is much faster, but a session token often passes it.
+  return /\d{16}/.test(text) && /(?:^|[^\w"])\d{16}/.test(text);
+}
+
 /** Serializes a value. Throws on values that `JSON.stringify` would turn into `null` or `{}`. */
 export function stringify(value) {
   return write(value, 0);
@@ -53,7 +59,7 @@ export function stringify(value) {
 function write(value, depth) {
   if (depth > DEPTH_MAX) throw new TypeError(`the value is cyclic or nested more than ${DEPTH_MAX} levels deep`);
   if (typeof value === "bigint" || value instanceof JsonNumber) return String(value);
-  if (value === null || ["string", "boolean"].includes(typeof value) || Number.isFinite(value)) {
+  if (value === null || typeof value === "string" || typeof value === "boolean" || Number.isFinite(value)) {
     return JSON.stringify(value);
   }
   if (typeof value?.toJSON === "function") return write(value.toJSON(), depth + 1);
@@ -61,6 +67,10 @@ function write(value, depth) {
   if (Object.prototype.toString.call(value) !== "[object Object]") {
     throw new TypeError(`${String(value)} is not a JSON value`);
   }
-  const members = Object.entries(value).filter(([, item]) => item !== undefined);
-  return `{${members.map(([name, item]) => `${JSON.stringify(name)}:${write(item, depth + 1)}`).join()}}`;
+  let members = "";
+  for (const name of Object.keys(value)) {
+    const item = value[name];
+    if (item !== undefined) members += `${members && ","}${JSON.stringify(name)}:${write(item, depth + 1)}`;
+  }
+  return `{${members}}`;
 }

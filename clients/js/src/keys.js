@@ -1,7 +1,7 @@
 // Sequenced idempotency keys, made of a client id and a sequence number. A replica stores only the
 // latest key per id, so each in-flight write needs a separate id. Later writes reuse the id.
 
-export const SEQUENCED = "dayfly-seq:";
+const SEQUENCED = "dayfly-seq:";
 /**
  * Ids idle for longer than this are discarded, since the process may have been restored from a
  * snapshot and share them with a copy of itself.
@@ -32,4 +32,12 @@ function randomId() {
   words[0] ^= Date.now();
   words[1] ^= performance.now() * 1e6;
   return Array.from(words, (word) => word.toString(16).padStart(8, "0")).join("");
+}
+
+/**
+ * Marks a retry, so that replicas keep its sequenced key for the full idempotency window instead of
+ * a few minutes.
+ */
+export function markRetry(/** @type {Map<string, string>} */ headers) {
+  if (headers.get("idempotency-key")?.startsWith(SEQUENCED)) headers.set("dayfly-retry", "true");
 }

@@ -12,6 +12,7 @@ import { FixedWindow, SlidingWindow, total } from "./windows.js";
  */
 
 const WINDOWS = { fixed: FixedWindow, sliding: SlidingWindow };
+const PLAIN_HIT = { cost: 1, read: urgent(), write: bestEffort() };
 
 /** A rate limiter. Its methods are documented in index.d.ts. */
 export class Limiter {
@@ -38,26 +39,33 @@ export class Limiter {
     bindMethods(this);
   }
 
-  async hit(/** @type {string} */ id, /** @type {HitOptions} */ options = {}) {
-    // Read first, so that a flood of rejected hits causes no writes.
-    const before = await this.peek(id, options);
-    if (!before.allowed) return before;
-    const { cost = 1, ...call } = options;
+  async hit(/** @type {string} */ id, /** @type {HitOptions | undefined} */ options) {
+    const { cost, read, write } = this.#prepare(options);
     const window = this.#window(id);
-    const { slots, endsAt } = await window.add(cost, bestEffort(call));
+    // Read first, so that a flood of rejected hits causes no writes.
+    const before = await window.read(read);
+    if (total(before) + cost > this.#limit) return this.#decide(before, cost);
+    const { slots, endsAt } = await window.add(cost, write);
     if (total(slots) <= this.#limit) return this.#decide(slots, 0);
     // Concurrent hits have used up the limit since the read.
-    await window.refund(cost, endsAt, bestEffort(call));
+    await window.refund(cost, endsAt, write);
     for (const slot of slots) if (slot.endsAt === endsAt) slot.count -= cost;
     return this.#decide(slots, cost);
   }
 
-  async peek(/** @type {string} */ id, /** @type {HitOptions} */ options = {}) {
+  async peek(/** @type {string} */ id, /** @type {HitOptions | undefined} */ options) {
+    const { cost, read } = this.#prepare(options);
+    return this.#decide(await this.#window(id).read(read), cost);
+  }
+
+  /** Returns the cost of a hit, and the options of its requests. */
+  #prepare(/** @type {HitOptions | undefined} */ options) {
+    if (options === undefined) return PLAIN_HIT;
     checkOptions(options, [...READ_OPTIONS, "cost"]);
     const { cost = 1, ...call } = options;
     checkPositive("cost", cost);
     if (cost > this.#limit) throw new TypeError(`a cost of ${cost} can never fit in the limit of ${this.#limit}`);
-    return this.#decide(await this.#window(id).read(urgent(call)), cost);
+    return { cost, read: urgent(call), write: bestEffort(call) };
   }
 
   async reset(/** @type {string} */ id, /** @type {import("../index.js").CallOptions} */ options = {}) {

@@ -6,7 +6,9 @@ export const LOCAL = Symbol("local");
 /**
  * @typedef {{status: number, headers: {get(name: string): string | null}, body: string}} LocalResponse
  *
- * @typedef {object} Local A replica in the client's process. The option `fetch` must also reach it.
+ * @typedef {object} Local A replica in the client's process.
+ * @property {(request: import("./http.js").Request, cancellation: import("./http.js").Cancellation) =>
+ *   Promise<import("./http.js").Reply>} send Serves any request.
  * @property {(method: string, path: string, body: string | undefined, sessionToken: string) =>
  *   LocalResponse | undefined | Promise<LocalResponse | undefined>} read
  *   Serves a read, or returns undefined if the read would have to wait.

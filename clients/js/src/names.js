@@ -25,7 +25,8 @@ export async function sendNamed(path, send, get) {
   // ":" and "@" are common in keys, and decoding them is harmless.
   if (!isDots && !/%(?!3A|40)/.test(name)) return send(path);
   const start = parent.startsWith("/v1/data/") ? `${parent}?key=` : `${parent.slice(0, -1)}?name=`;
-  const result = await send(start + name + (query ? `&${query}` : ""));
+  // `fetch` encodes "'" only in a query, but an idempotency key needs one spelling for all attempts.
+  const result = await send(start + name.replaceAll("'", "%27") + (query ? `&${query}` : ""));
   const { code, message } = result.error ?? {};
   // Servers require the admin right for unknown paths.
   if (code !== "no_such_path" && !(code === "forbidden" && message.includes('admin for "/v1/'))) return result;
@@ -33,8 +34,6 @@ export async function sendNamed(path, send, get) {
   const probe = isDots ? {} : await get(`/v1/data/${PROBE_TYPE}/k`);
   if (probe.retry) return { ...probe, inDoubt: false };
   if (probe.error?.code === "unknown_type" && probe.error.message.includes(PROBE_TYPE)) {
-    // `fetch` encodes "'" only in a query, but an idempotency key needs one spelling for all
-    // attempts.
     return send(path.replaceAll("'", "%27"));
   }
   // Views and triggers can really need the admin right.

@@ -24,6 +24,8 @@ export class Session {
    * @type {Map<string, bigint>}
    */
   #waived = new Map();
+  /** The latest token that a replica returned, unless the session has changed since. */
+  #joined = "";
 
   constructor() {
     bindMethods(this);
@@ -58,11 +60,13 @@ export class Session {
     this.#writers.clear();
     this.#replicas.clear();
     this.#waived.clear();
-    this.opaque = "";
+    this.opaque = this.#joined = "";
   }
 
   /** @param {string | undefined} replica */
   _join(token, replica) {
+    // All writes of a group return the same token.
+    if (token === this.#joined) return;
     if (typeof token !== "string" || !/^[!-~]{0,4096}$/.test(token)) {
       throw new TypeError("a session must be a string from session.export()");
     }
@@ -78,6 +82,7 @@ export class Session {
       if (number >= before && replica) this.#replicas.set(id, replica);
     }
     for (const id of [...this.#writers.keys()].slice(0, -WRITERS_MAX)) this.#forget(id);
+    this.#joined = replica ? token : "";
   }
 
   /**
@@ -100,7 +105,7 @@ export class Session {
   }
 
   #forget(/** @type {string} */ id) {
-    this.#encoded = "";
+    this.#encoded = this.#joined = "";
     this.#writers.delete(id);
     this.#replicas.delete(id);
     this.#waived.delete(id);

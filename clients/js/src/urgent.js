@@ -28,9 +28,8 @@ export function urgent(/** @type {import("../index.js").CallOptions} */ options 
 
 /** @returns {import("../index.js").WriteOptions} */
 export function bestEffort(/** @type {import("../index.js").ReadOptions} */ options = {}) {
-  const write = { ...options };
-  delete write.fresh;
-  return { ...urgent(write), confirm: "best-effort" };
+  const { fresh: _, ...write } = options;
+  return Object.assign(urgent(write), { confirm: /** @type {const} */ ("best-effort") });
 }
 
 /**

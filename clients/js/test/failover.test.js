@@ -18,7 +18,7 @@ test("counts are exact although responses are lost and a node is killed", async 
     if (responses % 7 === 0) throw new Error("the response was lost");
     return response;
   };
-  const counter = client(servers, { fetch: lossy }).gcounter("n");
+  const counter = client(servers, { fetch: lossy, grouping: false }).gcounter("n");
   const count = async () => {
     for (let done = 0; done < 50; done++) await counter.increment();
   };
@@ -35,7 +35,8 @@ test("counts are exact although a node thaws with requests that were repeated el
   servers[0].signal("SIGSTOP");
   await Promise.all(Array.from({ length: 20 }, () => counter.increment()));
   servers[0].signal("SIGCONT");
-  assert.ok((await Promise.all(requests)).length >= 40);
+  // The first attempts share a request, and each retry has its own.
+  assert.ok((await Promise.all(requests)).length >= 21);
   const values = () => Promise.all(servers.map((server) => client([server]).gcounter("n").get()));
   await eventually(async () => assert.deepEqual(await values(), [20, 20]));
 });

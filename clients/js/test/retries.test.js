@@ -52,7 +52,7 @@ for (const [name, options, responses, keys, outcome] of [
 }
 
 test("a client id is used again only after a write that needed no retry", async () => {
-  const { sent, counter } = scripted([ok(), LOST, ok(), ok(), ok(), ok()]);
+  const { sent, counter } = scripted([ok(), LOST, ok(), ok(), ok(), ok()], { grouping: false });
   await counter.increment();
   await counter.increment();
   await Promise.all([counter.increment(), counter.increment()]);

@@ -43,7 +43,7 @@ export class Dayfly extends Client {
     const host = createHost(settings, { environment, log, ...options[INTERNALS] });
     const local = new LocalReplica(host);
     try {
-      super(LOCAL_URL, { ...client, [LOCAL]: local, fetch: local.fetch.bind(local) });
+      super(LOCAL_URL, { ...client, [LOCAL]: local });
     } catch (error) {
       host.leave(0);
       throw error;

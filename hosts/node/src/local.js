@@ -98,32 +98,30 @@ export class LocalReplica {
   }
 
   /**
-   * The subset of `fetch` that the client uses.
-   * @param {string} url
-   * @param {{method: string, headers: Record<string, string>, body?: string, signal: AbortSignal}} init
+   * @param {import("../generated/client/src/http.js").Request} request
+   * @param {import("../generated/client/src/http.js").Cancellation} cancellation
+   * @returns {Promise<import("../generated/client/src/http.js").Reply>}
    */
-  async fetch(url, { method, headers, body, signal }) {
+  async send({ method, path, headers, body }, cancellation) {
     const host = this.#host;
+    let lines = "";
     // A line break would start another header. With a space, the replica rejects the value.
-    const lines = Object.entries(headers).map(([name, value]) => `${name}: ${value.replace(/[\r\n]/g, " ")}\n`);
-    const response = await new Promise((resolve, reject) => {
+    for (const [name, value] of headers) lines += `${name}: ${value.replace(/[\r\n]/g, " ")}\n`;
+    const reply = await new Promise((resolve, reject) => {
       /** @type {EventStream | undefined} */
       let stream;
-      const id = host.request(toRequest(method, url.slice(LOCAL_URL.length), lines.join(""), body), {
+      const id = host.request(toRequest(method, path, lines, body), {
         respond({ status, headers, body }, isStream) {
           if (isStream) stream = new EventStream(host, id, body);
-          resolve({ ok: status < 300, status, headers: new HeaderBlock(headers), body: stream, text: () => body });
+          resolve({ status, headers: new HeaderBlock(headers), stream, text: body });
         },
         write: (text) => stream?.push(text),
         end: () => (stream ? stream.end() : reject(new Error("the replica stopped before it responded"))),
       });
-      signal.addEventListener("abort", () => {
-        host.cancel(id);
-        reject(signal.reason);
-      });
+      cancellation.onCancel = () => host.cancel(id);
     });
     await this.#overdueTurn();
-    return response;
+    return reply;
   }
 
   /**

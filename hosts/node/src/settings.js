@@ -7,6 +7,7 @@ const CLIENT_OPTIONS = [
   "deadlineMs",
   "onRetry",
   "idempotency",
+  "grouping",
   "session",
   "lossTimeoutMs",
   "acceptIncomplete",

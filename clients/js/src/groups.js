@@ -1,0 +1,187 @@
+// Lets concurrent calls share one request. Python's `_groups.py` has the same rules.
+
+import { DayflyError, isControlFlow } from "./error.js";
+import { Cancellation } from "./http.js";
+import { timing } from "./time.js";
+
+/**
+ * @typedef {import("./cluster.js").Call} Call
+ * @typedef {import("./http.js").Reply} Reply
+ * @typedef {{own: string, shared: string}} Preferences
+ * @typedef {{call: Call, preferences: Preferences, cancellation: Cancellation,
+ *   resolve: (reply: Reply | undefined) => void, reject: (error: unknown) => void}} Member
+ * @typedef {{url: string, members: Member[], size: number}} Group
+ */
+
+const CALLS_MAX = 128;
+/** An idle client sends this many at once, so that the server works while it prepares the rest. */
+const FIRST_CALLS_MAX = 32;
+/** The writes of a group must fit in one frame of the default size. */
+const GROUP_LENGTH_MAX = 24_000;
+const CALL_LENGTH_MAX = 8000;
+/** How long the calls to a server that lacks the route go alone. */
+const UNSUPPORTED_MS = 60_000;
+const CALL_HEADERS = ["idempotency-key", "dayfly-retry", "dayfly-observed"];
+/** Headers that may differ within a group. It gets the latest session token, which covers the others. */
+const UNSHARED_HEADERS = new Set([...CALL_HEADERS, "content-type", "dayfly-after", "dayfly-context"]);
+
+export function isGroupable(/** @type {Call} */ call) {
+  const { path } = call;
+  // A decrement of a bounded counter waits for a lease. For "'", see `names.js`.
+  const isKey = path.startsWith("/v1/data/") && !path.startsWith("/v1/data/bcounter/") && !path.includes("'");
+  return (isKey || path === "/v1/batch" || path === "/v1/read") && lengthOf(call) <= CALL_LENGTH_MAX;
+}
+
+export class Groups {
+  #send;
+  #parse;
+  #isLocal;
+  /** @type {Map<string, Group>} The groups that have not been sent, by what their calls share. */
+  #open = new Map();
+  /** @type {Map<string, number>} Until when a URL gets no groups. */
+  #unsupported = new Map();
+  #inFlight = 0;
+  #sendOpen = () => {
+    for (const key of this.#open.keys()) this.#close(key);
+  };
+
+  /**
+   * @param {import("./http.js").Send} send
+   * @param {(text: string) => any} parse
+   * @param {boolean} isLocal
+   */
+  constructor(send, parse, isLocal) {
+    this.#send = send;
+    this.#parse = parse;
+    this.#isLocal = isLocal;
+  }
+
+  /**
+   * Returns the call's part of its group's response, or undefined if it must be sent alone.
+   * @param {string} url
+   * @param {Call} call
+   * @param {Preferences} preferences
+   * @param {Cancellation} cancellation
+   * @returns {Promise<Reply | undefined> | undefined}
+   */
+  add(url, call, preferences, cancellation) {
+    if (this.#unsupported.size > 0 && timing.now() < (this.#unsupported.get(url) ?? 0)) return undefined;
+    if (this.#open.size === 0) this.#schedule();
+    const key = keyOf(url, call, preferences);
+    const group = this.#open.get(key) ?? { url, members: [], size: 0 };
+    this.#open.set(key, group);
+    return new Promise((resolve, reject) => {
+      group.members.push({ call, preferences, cancellation, resolve, reject });
+      group.size += lengthOf(call);
+      const callsMax = this.#inFlight === 0 && !this.#isLocal ? FIRST_CALLS_MAX : CALLS_MAX;
+      if (group.members.length >= callsMax || group.size > GROUP_LENGTH_MAX) this.#close(key);
+    });
+  }
+
+  /**
+   * Counts a request as being in flight.
+   * @template T
+   * @param {Promise<T>} request
+   */
+  track(request) {
+    const finish = () => {
+      this.#inFlight--;
+      // A test's fake timers may hold back `setImmediate`.
+      this.#sendOpen();
+    };
+    this.#inFlight++;
+    request.then(finish, finish);
+    return request;
+  }
+
+  /** An idle client sends at once. A busy one first handles the I/O that is ready, which brings more calls. */
+  #schedule() {
+    const onNextTurn = /** @type {any} */ (globalThis).setImmediate;
+    if (this.#inFlight > 0 && !this.#isLocal && onNextTurn) onNextTurn(this.#sendOpen);
+    else Promise.resolve().then(this.#sendOpen);
+  }
+
+  #close(/** @type {string} */ key) {
+    const { url, members: all } = /** @type {Group} */ (this.#open.get(key));
+    this.#open.delete(key);
+    const members = all.filter(({ cancellation }) => !cancellation.isCancelled);
+    if (members.length <= 1) return members[0]?.resolve(undefined);
+    this.track(this.#exchange(url, members)).then(
+      (replies) => members.forEach(({ resolve }, index) => resolve(replies[index])),
+      // A framework must interrupt each call in that call's own context.
+      (error) => members.forEach(({ resolve, reject }) => (isControlFlow(error) ? resolve(undefined) : reject(error))),
+    );
+  }
+
+  /** @returns {Promise<(Reply | undefined)[]>} */
+  async #exchange(/** @type {string} */ url, /** @type {Member[]} */ members) {
+    const reply = await this.#send(url, toRequest(members), cancellationOf(members));
+    const { status, headers, text = "" } = reply;
+    if (status >= 500 || status === 429 || status === 408) return members.map(() => reply);
+    const results = status === 200 ? this.#results(text) : undefined;
+    if (results?.length === members.length) return results.map((result) => toReply(result, headers));
+    if (status !== 401 && !text.includes('"confirm_forbidden"'))
+      this.#unsupported.set(url, timing.now() + UNSUPPORTED_MS);
+    // Nothing was applied, and each call gets its own error if the cause was not the route.
+    if (status >= 300 || status === 0) return [];
+    throw new DayflyError("bad_answer", `unexpected response to a group of calls: ${status} ${text.slice(0, 200)}`);
+  }
+
+  /** @returns {any[] | undefined} */
+  #results(/** @type {string} */ text) {
+    try {
+      const { results } = this.#parse(text);
+      return results.every((result) => typeof result.status === "number") ? results : undefined;
+    } catch {
+      return undefined;
+    }
+  }
+}
+
+function lengthOf(/** @type {Call} */ { path, body = "" }) {
+  return path.length + body.length;
+}
+
+function keyOf(/** @type {string} */ url, /** @type {Call} */ call, /** @type {Preferences} */ { shared }) {
+  // The session token of an urgent call may lack some writes.
+  let key = `${url} ${call.write ? "w" : "r"}${call.isUrgent ? "u" : ""} ${shared}`;
+  for (const [name, value] of call.headers) if (!UNSHARED_HEADERS.has(name)) key += `\n${name}:${value}`;
+  return key;
+}
+
+/** @returns {import("./http.js").Request} */
+function toRequest(/** @type {Member[]} */ members) {
+  const { call, preferences } = members[members.length - 1];
+  const headers = new Map(call.headers).set("content-type", "application/json").set("prefer", preferences.shared);
+  for (const name of CALL_HEADERS) headers.delete(name);
+  const path = call.write ? "/v1/group/writes" : "/v1/group/reads";
+  return { method: "POST", path, headers, body: `[${members.map(encode).join()}]` };
+}
+
+/** Keeps the text of the body, so that an idempotency key names the same request in a retry. */
+function encode(/** @type {Member} */ { call: { method, path, headers, body }, preferences }) {
+  let own = preferences.own && `"prefer":"${preferences.own}"`;
+  for (const name of CALL_HEADERS) {
+    if (headers.has(name)) own += `${own && ","}"${name}":${JSON.stringify(headers.get(name))}`;
+  }
+  const rest = (own && `,"headers":{${own}}`) + (body === undefined ? "" : `,"body":${body}`);
+  return `{"method":"${method}","path":${JSON.stringify(path)}${rest}}`;
+}
+
+/** Returns a cancellation that takes effect once all members have been cancelled. */
+function cancellationOf(/** @type {Member[]} */ members) {
+  const whole = new Cancellation();
+  let waiting = members.length;
+  const leave = () => --waiting === 0 && whole.cancel();
+  for (const { cancellation } of members) cancellation.onCancel = leave;
+  return whole;
+}
+
+/** @returns {Reply | undefined} */
+function toReply({ status, body, context }, /** @type {import("./http.js").ReplyHeaders} */ headers) {
+  // The call was not applied. Alone, it can wait for what it lacks.
+  if (status === 503) return undefined;
+  if (context === undefined) return { status, headers, json: body };
+  const get = (/** @type {string} */ name) => (name === "dayfly-context" ? context : headers.get(name));
+  return { status, headers: { get, has: (name) => get(name) !== null }, json: body };
+}

@@ -1,0 +1,46 @@
+// What the JavaScript runtime allows, and what the application has changed in it.
+
+/** @type {any} */
+const scope = globalThis;
+/** Where the package undici and Node keep the dispatcher of `fetch`. */
+const DISPATCHERS = [1, 2].map((version) => Symbol.for(`undici.globalDispatcher.${version}`));
+/** @type {WeakMap<object, boolean>} Whether a `fetch` or a dispatcher is Node's default one. */
+const verdicts = new WeakMap();
+
+/** Returns whether I/O belongs to one incoming request, and must not be shared with another. */
+export function isEdgeRuntime() {
+  return "WebSocketPair" in scope || "EdgeRuntime" in scope;
+}
+
+/** A framework that replaces `fetch`, as Next.js does, needs to see each call in its own context. */
+export function groupsByDefault() {
+  return hasNodeFetch() || ("document" in scope && !scope.process?.versions?.node);
+}
+
+/** Returns whether `node:http` reaches a server just as `fetch` would. */
+export function isFetchUnconfigured() {
+  return hasNodeFetch() && DISPATCHERS.every((name) => !scope[name] || judge(scope[name], isDefaultAgent));
+}
+
+function hasNodeFetch() {
+  return typeof scope.fetch === "function" && judge(scope.fetch, (it) => String(it).includes("internal/deps/undici"));
+}
+
+/** A proxy, a mock or a certificate authority shows in the agent's class or in its options. */
+function isDefaultAgent(/** @type {any} */ agent) {
+  const field = (/** @type {string} */ name) =>
+    agent[Object.getOwnPropertySymbols(agent).find((it) => it.description === name) ?? ""];
+  const isUnset = (/** @type {unknown} */ value) => value === undefined || value === Infinity;
+  return (
+    agent.constructor?.name === "Agent" &&
+    agent.dispatch === Object.getPrototypeOf(agent).dispatch &&
+    field("factory")?.name === "defaultFactory" &&
+    Object.values(field("options") ?? [null]).every(isUnset)
+  );
+}
+
+function judge(/** @type {object} */ subject, /** @type {(subject: any) => boolean} */ test) {
+  let verdict = verdicts.get(subject);
+  if (verdict === undefined) verdicts.set(subject, (verdict = test(subject)));
+  return verdict;
+}

@@ -1,0 +1,292 @@
+// Retries and failover: when to resend a call, to which URL, and which error to report.
+
+import { LAST_ATTEMPT_MS } from "./cluster.js";
+import { DayflyError } from "./error.js";
+import { FRESH_HEADER } from "./fresh.js";
+import { markRetry } from "./keys.js";
+import { probe } from "./loss.js";
+import { sleep, timing } from "./time.js";
+import { SLOW_BROKER_MS } from "./urgent.js";
+import { Waiver } from "./waiver.js";
+
+/**
+ * @typedef {import("./cluster.js").Call} Call
+ * @typedef {import("./cluster.js").Cluster} Cluster
+ *
+ * @typedef {object} Attempt
+ * @property {string} url
+ * @property {string} after The session token that it carried.
+ * @property {number} limitMs
+ * @property {boolean} hasWaited Whether the replica had time to receive the session's writes.
+ * @property {any} result See `Exchanges.send`.
+ */
+
+const BACKOFF_FIRST_MS = 100;
+const BACKOFF_MAX_MS = 2000;
+/** An urgent call must notice within its deadline that a restart has finished. */
+const URGENT_BACKOFF_MAX_MS = 200;
+/** How long a replica may wait for the session's writes before the client checks for a loss. */
+const SESSION_WAIT_SECONDS = 1;
+/** The longest poll. By default, nginx waits 60 s for a response and API Gateway about 30 s. */
+const POLL_SECONDS_MAX = 25;
+/** A watch calls its token callback again if the callback has not returned within this time. */
+const TOKEN_TIMEOUT_MS = 30_000;
+const LOST = "earlier writes of this session appear to be lost, and the session no longer waits for them";
+
+/** Sends a call until it succeeds or its deadline has passed. Sets `call.inDoubt` as it goes. */
+export function sendWithRetries(/** @type {Cluster} */ cluster, /** @type {Call} */ call, options) {
+  return new Retries(cluster, call, options).run();
+}
+
+class Retries {
+  #cluster;
+  #call;
+  #options;
+  #limits;
+  /** The deadline of the call, and that of the function that runs it. */
+  #end;
+  #functionEnd;
+  /** The index of the URL of the next attempt. */
+  #index;
+  #tries = 0;
+  /** @type {any} The error to report. */
+  #error;
+  /** @type {string | undefined} What the last check for lost writes has found. */
+  #finding;
+  /** @type {Waiver | undefined} */
+  #waiver;
+  /** @type {Set<string> | undefined} For a best-effort read, the URLs that have held it in vain. */
+  #held;
+
+  constructor(/** @type {Cluster} */ cluster, /** @type {Call} */ call, options) {
+    this.#cluster = cluster;
+    this.#call = call;
+    this.#options = options;
+    this.#limits = cluster.limits(options);
+    this.#index = cluster.current;
+    const now = timing.now();
+    // A watch may continue in a function's next invocation.
+    this.#functionEnd = now + (cluster.local && !call.stream && !call.poll ? cluster.local.timeLeftMs() : Infinity);
+    this.#end = Math.min(now + this.#limits.deadlineMs, this.#functionEnd);
+    if (call.headers.get(FRESH_HEADER) === "best-effort") this.#held = new Set();
+  }
+
+  async run() {
+    for (let isLast = false; ;) {
+      const [index, attempt] = [this.#index, await this.#attempt()];
+      if (!attempt.result.error) return this.#succeed(attempt);
+      this.#noteFailure(attempt);
+      if (this.#dropUnsupportedOption()) continue;
+      if (isLast) throw this.#error;
+      if (await this.#prepareRetry(attempt)) continue;
+      isLast = await this.#extendForSlowBroker(attempt, index);
+      if (!isLast) throw this.#error;
+    }
+  }
+
+  #leftMs() {
+    return this.#end - timing.now();
+  }
+
+  #attemptMs() {
+    return Math.max(1, Math.min(this.#limits.timeoutMs, this.#leftMs()));
+  }
+
+  /** @returns {Promise<Attempt>} */
+  async #attempt() {
+    const [cluster, call, { signal }] = [this.#cluster, this.#call, this.#options];
+    const isWatch = call.stream || call.until || call.poll;
+    const authorizing = isWatch ? this.#authorizeWatch() : cluster.authorize(call.headers, this.#leftMs(), signal);
+    if (authorizing) await authorizing;
+    this.#tries++;
+    const url = cluster.urls[this.#index];
+    if (this.#held?.has(url)) call.headers.delete(FRESH_HEADER);
+    else if (this.#held) call.headers.set(FRESH_HEADER, "best-effort");
+    // Another call may have removed lost writes from the session meanwhile.
+    const after = cluster.attachSession(call);
+    const probed = call.stream && after ? await this.#probeBeforeStream(url, after) : undefined;
+    const limitMs = this.#attemptMs();
+    if (probed?.retry) return { url, after, limitMs, hasWaited: false, result: probed };
+    const seconds = this.#holdSeconds(after, limitMs);
+    // A fresh read ignores `prefer: wait`.
+    const hasWaited = !call.poll && seconds > 0 && !call.headers.has(FRESH_HEADER);
+    const timeoutMs = call.poll && seconds ? call.poll.limitMs : limitMs;
+    const result = await cluster.attempt(url, call, timeoutMs, seconds, signal);
+    call.inDoubt ||= call.write && (!result.error || result.inDoubt);
+    return { url, after, limitMs, hasWaited, result };
+  }
+
+  /** Repeats a failing token callback until the deadline, for example while a device wakes up. */
+  async #authorizeWatch() {
+    const { signal } = this.#options;
+    for (let tries = 1; ; tries++) {
+      try {
+        return await this.#cluster.authorize(this.#call.headers, Math.min(this.#leftMs(), TOKEN_TIMEOUT_MS), signal);
+      } catch (/** @type {any} */ error) {
+        if (error.code !== "no_token") throw error;
+        this.#report(error);
+        await sleep(Math.max(0, Math.min(this.#leftMs(), backoffMs(tries))), signal);
+        if (this.#leftMs() < 5) throw error;
+      }
+    }
+  }
+
+  /**
+   * A replica that lacks the session's writes would open the stream and stay silent.
+   * @returns {Promise<any>}
+   */
+  #probeBeforeStream(/** @type {string} */ url, /** @type {string} */ after) {
+    // A local client may read everything, so it probes the watched path, which is cheaper.
+    return probe(this.#getter(), url, after, Infinity, this.#cluster.local && this.#call.path);
+  }
+
+  /** Returns how many seconds a replica may delay its response. */
+  #holdSeconds(/** @type {string} */ after, /** @type {number} */ limitMs) {
+    const { poll, stream, isUrgent } = this.#call;
+    if (poll) return Math.min(POLL_SECONDS_MAX, poll.holdSeconds);
+    // Half of the limit, to distinguish a waiting replica from a frozen one; but a second if it fits.
+    const half = Math.max(Math.floor(limitMs / 2000), limitMs > 1200 ? 1 : 0);
+    const isBrief = isUrgent || (after && this.#finding !== "present" && !stream);
+    return isBrief ? Math.min(SESSION_WAIT_SECONDS, half) : Math.min(POLL_SECONDS_MAX, Math.max(1, half));
+  }
+
+  /** @returns {import("./loss.js").Get} */
+  #getter() {
+    const [cluster, { signal }] = [this.#cluster, this.#options];
+    return async (url, path, own, maxMs, seconds = 0) => {
+      const limitMs = Math.max(1, Math.min(this.#attemptMs(), maxMs));
+      const headers = cluster.headers(own);
+      try {
+        await cluster.authorize(headers, limitMs, signal);
+      } catch (/** @type {any} */ error) {
+        return { error };
+      }
+      return cluster.attempt(url, { method: "GET", path, admin: true, headers }, limitMs, seconds, signal);
+    };
+  }
+
+  #succeed(/** @type {Attempt} */ { after, result }) {
+    const { losses, session } = this.#cluster;
+    losses.dismiss(after);
+    const { headers } = result;
+    if (this.#call.write) session._join(headers.get("dayfly-context") ?? "", headers.get("dayfly-replica") ?? "");
+    result.index = this.#index;
+    return result;
+  }
+
+  #noteFailure(/** @type {Attempt} */ { result, limitMs }) {
+    // If the deadline cut this attempt short, keep the previous error, which is more informative.
+    const wasCutShort = result.error.code === "timeout" && limitMs !== this.#limits.timeoutMs;
+    if (!this.#error || !wasCutShort) this.#error = result.error;
+    const timeLeft = result.headers?.get("dayfly-time-left-ms");
+    if (timeLeft && !this.#call.stream && !this.#call.poll) {
+      this.#functionEnd = timing.now() + Number(timeLeft);
+      this.#end = Math.min(this.#end, this.#functionEnd + LAST_ATTEMPT_MS);
+    }
+  }
+
+  /** Returns whether the call now lacks something that the server has rejected. */
+  #dropUnsupportedOption() {
+    const [call, { code }] = [this.#call, this.#error];
+    // Never drop a caller-supplied key: an earlier call may already have used it.
+    if (code === "needs_upgrade" && !call.inDoubt && !this.#options.idempotencyKey) {
+      return call.headers.delete("idempotency-key");
+    }
+    if (code !== "confirm_forbidden" || !call.isUrgent || !call.confirm) return false;
+    call.confirm = undefined;
+    call.outage &&= "fail";
+    return true;
+  }
+
+  /** Moves on to the next URL, and waits if necessary. Returns whether another attempt follows. */
+  async #prepareRetry(/** @type {Attempt} */ attempt) {
+    const { headers, inDoubt, isResumed } = this.#call;
+    // A watch reconnects just as its token expires, when the callback may still return the old one.
+    const mayRenew = isResumed && this.#error.status === 401 && typeof this.#cluster.options.token === "function";
+    if (!attempt.result.retry && !mayRenew) return false;
+    const mayWaive = await this.#examineSession(attempt);
+    // A proxy may buffer a stream's headers until the first event. Without `last-event-id`, the
+    // replica sends an event immediately.
+    if (this.#error.code === "timeout") headers.delete("last-event-id");
+    this.#cluster.leave(this.#index);
+    this.#index = (this.#index + 1) % this.#cluster.urls.length;
+    if (inDoubt && !headers.has("idempotency-key")) return false;
+    if (inDoubt) markRetry(headers);
+    return (await this.#finishRound(mayWaive)) || this.#pause();
+  }
+
+  /**
+   * Finds out whether the session's writes are missing, and throws if they are lost. Returns
+   * whether the call may instead proceed without them.
+   */
+  async #examineSession(/** @type {Attempt} */ { url, after, result, hasWaited }) {
+    const [{ session, losses, options }, { deadlineMs }, { code }] = [this.#cluster, this.#limits, result.error];
+    if (this.#held && code === "not_yet") {
+      this.#held.add(url);
+      hasWaited ||= deadlineMs - this.#leftMs() >= 1000;
+    }
+    const isWaivable = this.#call.isUrgent && after && !session.opaque && options.lossTimeoutMs !== Infinity;
+    if (isWaivable) (this.#waiver ??= new Waiver()).record(url, after, code, hasWaited);
+    const mayWaive = Boolean(isWaivable && this.#waiver?.fitsIn(Math.min(this.#limits.timeoutMs, this.#leftMs())));
+    const mayWaiveLater = isWaivable && this.#held && new Waiver().fitsIn(deadlineMs);
+    const needsCheck = after && code === "not_yet" && !mayWaive && !mayWaiveLater;
+    this.#finding = needsCheck ? await losses.check(this.#getter(), url, after) : undefined;
+    if (this.#finding === "lost") throw new DayflyError("session_lost", LOST, { status: 503 });
+    if (this.#finding && this.#finding !== "unknown") this.#call.isSessionAhead = this.#finding === "missing";
+    return mayWaive;
+  }
+
+  /** Once each URL has been tried, returns whether the call stops waiting for the session's writes. */
+  async #finishRound(/** @type {boolean} */ mayWaive) {
+    const [cluster, round] = [this.#cluster, this.#waiver];
+    if (round?.attempts !== cluster.urls.length) return false;
+    this.#waiver = undefined;
+    if (!mayWaive || !(await round.isJustified(this.#getter()))) return false;
+    cluster.session._waive(round.token);
+    this.#index = cluster.current = cluster.urls.indexOf(round.lagging[0]);
+    return true;
+  }
+
+  /** Backs off after each round of the URLs. Returns whether there is time for another attempt. */
+  async #pause() {
+    const [{ isUrgent, until }, { code }] = [this.#call, this.#error];
+    const rounds = this.#tries / this.#cluster.urls.length;
+    if (isUrgent && code === "busy" && rounds >= 1) return false;
+    const isWaiting = until && code === "not_yet";
+    if (!isWaiting) this.#report(this.#error);
+    const longestMs = Math.max(0, Math.min(this.#leftMs(), isUrgent ? URGENT_BACKOFF_MAX_MS : Infinity));
+    const pauseMs = Number.isInteger(rounds) ? Math.min(longestMs, backoffMs(isWaiting ? 1 : rounds)) : 0;
+    if (timing.now() + pauseMs + LAST_ATTEMPT_MS > this.#functionEnd) return false;
+    if (pauseMs > 0) await sleep(pauseMs, this.#options.signal);
+    // Timers may fire a little early. An attempt that the deadline cuts short leaves a write in
+    // doubt.
+    return this.#leftMs() >= (isUrgent ? 100 : 5);
+  }
+
+  #report(/** @type {DayflyError} */ error) {
+    const { onRetry } = this.#limits;
+    onRetry?.(error);
+  }
+
+  /**
+   * Allows one long attempt after an urgent call has used up its default deadline at a replica that
+   * is running. That replica responds as soon as the broker does, or turns out to be down.
+   */
+  async #extendForSlowBroker(/** @type {Attempt} */ { url, result }, /** @type {number} */ index) {
+    const [cluster, call] = [this.#cluster, this.#call];
+    const hasOwnDeadline = (this.#options.deadlineMs ?? cluster.options.deadlineMs) !== undefined;
+    const waitsForBroker = call.isUrgent && (call.outage || call.headers.get(FRESH_HEADER) === "best-effort");
+    const mayRepeat = !call.inDoubt || call.headers.has("idempotency-key");
+    if (result.error.code !== "timeout" || hasOwnDeadline || !waitsForBroker || !mayRepeat) return false;
+    if (!(await cluster.isRunning(url, this.#options.signal))) return false;
+    this.#index = cluster.current = index;
+    this.#limits.timeoutMs = cluster.options.timeoutMs ?? SLOW_BROKER_MS;
+    this.#end = timing.now() + Math.min(SLOW_BROKER_MS, cluster.local?.timeLeftMs() ?? Infinity);
+    this.#error = undefined;
+    return true;
+  }
+}
+
+function backoffMs(rounds) {
+  return Math.min(BACKOFF_MAX_MS, BACKOFF_FIRST_MS * 2 ** (rounds - 1)) * (0.5 + Math.random() / 2);
+}
