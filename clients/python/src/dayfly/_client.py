@@ -14,7 +14,7 @@ from ._backup import ImportResult, import_lines, to_flag
 from ._cluster import Cluster, Request, Settings
 from ._collections import KeyInfo, Order, Standing, to_key_info, to_standing
 from ._definitions import Trigger, View
-from ._drivers import Asyncio, Blocking, Emit, Plan, StreamPlan, T
+from ._drivers import Asyncio, Blocking, Emit, Gather, Plan, StreamPlan, T
 from ._handles import Handle, Handles, segment
 from ._limiter import Algorithm, Limiter
 from ._loss import LossDetector
@@ -90,6 +90,28 @@ class _Database(Handles[M]):
         """Applies operations built with `dayfly.op` atomically: all or none."""
         if parts := as_batch(operations):
             yield from self._requester.write(Request("POST", "/v1/batch", body=to_json(parts)), options)
+
+    @call
+    def gather(
+        self, calls: Iterable[Operation[Any] | Handle[Any, Any]], *, return_exceptions: bool = False
+    ) -> Plan[list[Any]]:
+        """Makes independent calls in as few requests as possible, and returns their results.
+
+        An operation built with `dayfly.op` is applied, and a handle is read. The calls are
+        concurrent, and all of them are made even if some fail. The first error is then raised,
+        unless `return_exceptions` puts each error in the place of its result.
+        """
+        results: list[Any] = yield Gather([self._plan_of(it) for it in calls])
+        for result in results:
+            if isinstance(result, Exception) and not return_exceptions:
+                raise result
+        return results
+
+    def _plan_of(self, call: Operation[Any] | Handle[Any, Any]) -> Plan[Any]:
+        if not isinstance(call, Operation | Handle):
+            raise TypeError('expected handles, or operations such as dayfly.op.gcounter("visits").increment()')
+        handle: Handle[Any, Any] = getattr(self, call.type)(call.key)
+        return handle._apply(call) if isinstance(call, Operation) else handle._get(None)
 
     @call
     def read(self, handles: Iterable[Handle[Any, Any]], *, fresh: Fresh | None = None) -> Plan[Reading[list[Any]]]:

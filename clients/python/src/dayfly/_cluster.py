@@ -5,13 +5,16 @@ import math
 import re
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, TypedDict
 
 import httpx
 
+from . import _groups as groups
 from ._direct import DefaultClient, DirectRequest
 from ._drivers import Acquire, Open, Plan, Receive, Resolve, Response
+from ._groups import GroupedCall
 from ._held_hits import HeldHits
 from ._keys import KeySource
 from ._names import PROBE_TYPE, UNSAFE_PATH, query_form
@@ -24,6 +27,8 @@ _NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 # asyncio raises RuntimeError if the caller's httpx client has a connection of another event loop.
 CONNECTION_ERRORS = (httpx.RequestError, OSError, RuntimeError)
 _HEALTH_CHECK_SECONDS = 0.4
+# How long the calls to a server that lacks the route for groups go alone.
+_UNGROUPED_SECONDS = 60
 _HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 _HEADER_VALUE = re.compile(r"[!-~]([ -~]*[!-~])?")
 
@@ -37,6 +42,7 @@ class Settings(TypedDict, total=False):
     idempotency: bool
     loss_timeout: float | None
     fresh: Fresh
+    grouping: bool
 
 
 @dataclass
@@ -61,6 +67,8 @@ class Request:
     # A page is waiting for this request. It has a short deadline, does not wait for a busy replica,
     # and drops a confirmation that the server forbids.
     is_urgent: bool = False
+    # The session whose token it carries, while its next attempt may share a request with others.
+    group_session: object = None
 
     @property
     def is_stream(self) -> bool:
@@ -121,12 +129,15 @@ class Cluster:
     idempotency: bool = True
     loss_timeout: float | None = 20
     fresh: Fresh = False
+    grouping: bool = True
     # By default, this leaves time to serve a page within two seconds.
     urgent_deadline: float = field(default=1.8, init=False)
     # Whether an urgent request may then keep waiting at a responsive replica for a slow broker.
     awaits_slow_broker: bool = field(default=True, init=False)
     # The index of the URL that new calls try first.
     preferred: int = field(default=0, init=False)
+    # Until when the URL at an index gets no groups, because it lacks the route.
+    ungrouped_until: dict[int, float] = field(default_factory=dict, init=False, repr=False)
     keys: KeySource = field(default_factory=KeySource, init=False, repr=False)
     held_hits: HeldHits = field(default_factory=HeldHits, init=False, repr=False)
     outages: OutageDetector = field(init=False, repr=False)
@@ -167,12 +178,57 @@ class Cluster:
         The body of a stream is left unread.
         """
         began = time.monotonic()
-        outcome = yield from self._send_named(index, request, headers, limit)
+        headers = yield from self._headers(request.headers | headers)
+        outcome = yield from self._send_grouped(index, request, headers, limit)
+        outcome = outcome or (yield from self._send_named(index, request, headers, limit))
         if request.base is None and isinstance(outcome, Failure) and outcome.is_silence:
             self.outages.record_silence(index, began, f"{self.urls[index]}: {outcome.message}")
         elif request.base is None:
             self.outages.record_response()
         return outcome
+
+    def _send_grouped(
+        self, index: int, request: Request, headers: dict[str, str], limit: float
+    ) -> Plan[Success | Failure | None]:
+        """Offers a request for a group. Returns None if it must be sent alone."""
+        # Retries go alone, so that whatever has failed a group cannot fail them too.
+        session, request.group_session = request.group_session, None
+        target = _target(request.path, request)
+        is_supported = time.monotonic() >= self.ungrouped_until.get(index, -math.inf)
+        if session is None or not is_supported or not groups.is_groupable(target, request.body):
+            return None
+        own, shared = groups.split_headers(headers)
+        key = (index, id(session), request.is_write, groups.without_session(shared))
+        send = partial(self._send_group, index, request.is_write)
+        was_in_doubt, request.in_doubt = request.in_doubt, request.is_write
+        outcome: Success | Failure | None
+        try:
+            outcome = yield GroupedCall(
+                key, groups.encode(request.method, target, own, request.body), shared, limit, send
+            )
+        except TimeoutError:
+            outcome = Failure(f"no response within {limit:.1f} s", in_doubt=True, is_timeout=True)
+        if outcome is None or (isinstance(outcome, Failure) and not outcome.in_doubt):
+            request.in_doubt = was_in_doubt
+        return outcome
+
+    def _send_group(
+        self, index: int, is_write: bool, calls: Sequence[GroupedCall]
+    ) -> Plan[list[Success | Failure | None]]:
+        path, body = "/v1/group/" + ("writes" if is_write else "reads"), f"[{','.join(call.text for call in calls)}]"
+        request, limit = Request("POST", path, body=body, is_write=is_write), max(call.limit for call in calls)
+        whole = yield from self._send(self.urls[index], path, request, calls[-1].headers, limit)
+        if isinstance(whole, Success) and len(results := whole.body.get("results", [])) == len(calls):
+            return [_outcome_in_group(result, whole.headers) for result in results]
+        failure = whole if isinstance(whole, Failure) else Failure("not the response to a group", 200, in_doubt=True)
+        if (
+            (failure.status or 500) < 500
+            and failure.status not in (401, 408, 429)
+            and failure.code != "confirm_forbidden"
+        ):
+            self.ungrouped_until[index] = time.monotonic() + _UNGROUPED_SECONDS
+        # After a rejection, each call gets its own error if the cause was not the route.
+        return [replace(failure) if failure.is_transient else None for _ in calls]
 
     def _send_named(
         self, index: int, request: Request, headers: dict[str, str], limit: float
@@ -184,7 +240,7 @@ class Cluster:
         # Servers of earlier versions accept names only in the path, which is safe if it reaches
         # them unchanged.
         path = f"/v1/data/{PROBE_TYPE}/k"
-        probe = yield from self._send(base, path, Request("GET", path), {}, limit)
+        probe = yield from self._send(base, path, Request("GET", path), (yield from self._headers({})), limit)
         if isinstance(probe, Failure) and probe.is_transient:
             return probe
         if isinstance(probe, Failure) and probe.code == "unknown_type" and PROBE_TYPE in probe.message:
@@ -204,11 +260,9 @@ class Cluster:
         self, base: str, target: str, request: Request, headers: dict[str, str], limit: float
     ) -> Plan[Success | Failure]:
         http: httpx.Client | httpx.AsyncClient = yield Acquire()
-        headers = yield from self._headers(http, request.headers | headers)
         if request.body is not None:
-            headers["content-type"] = "application/json"
-        if query := {name: value for name, value in request.query.items() if value is not None}:
-            target += ("&" if "?" in target else "?") + str(httpx.QueryParams(query))
+            headers = headers | {"content-type": "application/json"}
+        target = _target(target, request)
         body, connect = None if request.body is None else request.body.encode(), min(limit, self.timeout)
         prepared: httpx.Request | DirectRequest
         # `_feeds.py` needs httpx to interrupt a stream from another thread.
@@ -254,7 +308,8 @@ class Cluster:
                 outcome.time_left = int(left_ms) / 1000
         return outcome
 
-    def _headers(self, http: httpx.Client | httpx.AsyncClient, own: dict[str, str]) -> Plan[dict[str, str]]:
+    def _headers(self, own: dict[str, str]) -> Plan[dict[str, str]]:
+        http: httpx.Client | httpx.AsyncClient = yield Acquire()
         headers = {name.lower(): value for name, value in self.headers.items()} | own
         if self.token is not None:
             token = (yield Resolve(self.token)) if callable(self.token) else self.token
@@ -270,6 +325,24 @@ class Cluster:
         return headers
 
 
+def _target(path: str, request: Request) -> str:
+    """Appends the request's query to a path."""
+    query = {name: value for name, value in request.query.items() if value is not None}
+    return f"{path}{'&' if '?' in path else '?'}{httpx.QueryParams(query)}" if query else path
+
+
+def _outcome_in_group(result: dict[str, Any], headers: Mapping[str, str]) -> Success | Failure | None:
+    status, body = result["status"], result.get("body", {})
+    error = body.get("error")
+    if error is None or error["code"] == "no_such_key":
+        own = {**headers, "dayfly-context": result["context"]} if "context" in result else headers
+        return Success(own, {} if error else body)
+    # With 503, the call was not applied. Alone, it can wait for what it lacks.
+    if status == 503:
+        return None
+    return Failure(f"{status} {error['code']}: {error['message']}", status, error["code"], is_transient=False)
+
+
 def _classify(request: Request, response: Response, content: bytes) -> Success | Failure:
     status, headers = response.status_code, response.headers
     is_unmodified = status == 304 and "if-none-match" in request.headers
@@ -280,8 +353,9 @@ def _classify(request: Request, response: Response, content: bytes) -> Success |
             message = f"{status} {code}: {message}"
         case _:
             code, message = None, f"{status}, not a Dayfly response: {content[:200]!r}"
-    # Forbidden watches are reported before the request reaches a replica.
+    # Forbidden watches and grouped calls are reported before the request reaches a replica.
     is_dayfly = "dayfly-replica" in headers or (request.hold is not None and "changes" in (body or {}))
+    is_dayfly |= request.path.startswith("/v1/group/") and "results" in (body or {})
     # The host responds to a save, because it covers all of its replicas.
     is_dayfly |= request.path == "/v1/save" and "saved" in (body or {})
     is_success = (response.is_success or is_unmodified) and is_dayfly and not request.is_stream

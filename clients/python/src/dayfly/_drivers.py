@@ -10,8 +10,8 @@ import inspect
 import os
 import threading
 import time
-from collections.abc import AsyncGenerator, Callable, Generator, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Sequence
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 from weakref import WeakSet
@@ -19,6 +19,7 @@ from weakref import WeakSet
 import httpx
 
 from ._direct import DefaultClient, DirectRequest, DirectResponse
+from ._groups import CALLS_MAX, GroupedCall, GroupQueue, partition, settle
 from ._lock import LOCK
 from ._pools import Pools, abandon, default_factory
 
@@ -55,6 +56,13 @@ class Spawn:
 
 
 @dataclass
+class Gather:
+    """Runs plans so that their calls share requests. Results in the value or exception of each."""
+
+    plans: "Sequence[Plan[Any]]"
+
+
+@dataclass
 class Resolve:
     """Results in the return value of a user's callback, awaited if necessary."""
 
@@ -68,13 +76,25 @@ class Emit(Generic[T]):
     value: T
 
 
-Effect: TypeAlias = Acquire | Open | Receive | Sleep | Spawn | Resolve
+Effect: TypeAlias = Acquire | Open | Receive | Sleep | Spawn | Gather | GroupedCall | Resolve
 Plan: TypeAlias = Generator[Effect, Any, T]
 StreamPlan: TypeAlias = Generator[Effect | Emit[T], Any, None]
 
 
 def _emit_result(plan: Plan[T]) -> StreamPlan[T]:
     yield Emit((yield from plan))
+
+
+def _capture(plan: Plan[T]) -> Plan[T | Exception]:
+    try:
+        return (yield from plan)
+    except Exception as error:
+        return error
+
+
+def _batches(plans: Sequence[Plan[T]]) -> list[Sequence[Plan[T]]]:
+    """Divides plans, so that the deadline of a call starts only when its turn has come."""
+    return [plans[start : start + CALLS_MAX] for start in range(0, len(plans), CALLS_MAX)]
 
 
 def resume(plan: StreamPlan[T], result: object, error: Exception | None) -> Effect | Emit[T] | None:
@@ -162,14 +182,43 @@ class Blocking:
         return result
 
     def iterate(self, plan: StreamPlan[T]) -> Generator[T, None, None]:
+        with closing(self._steps(plan)) as steps:
+            # An offer for a group results in None, so the call is sent alone.
+            yield from (step.value for step in steps if isinstance(step, Emit))
+
+    def _gather(self, plans: Sequence[Plan[T]]) -> list[T | Exception]:
+        """Advances each plan to its next call, and sends those calls together, until all have ended."""
+        runs = [self._steps(_emit_result(_capture(plan))) for plan in plans]
+        results: dict[int, T | Exception] = {}
+        outcomes: dict[int, object] = dict.fromkeys(range(len(runs)))
+        with ExitStack() as stack:
+            for run in runs:
+                stack.callback(run.close)
+            while outcomes:
+                steps = {index: runs[index].send(outcome) for index, outcome in outcomes.items()}
+                results |= {index: step.value for index, step in steps.items() if isinstance(step, Emit)}
+                outcomes = self._send_groups({step: at for at, step in steps.items() if not isinstance(step, Emit)})
+        return [results[index] for index in range(len(runs))]
+
+    def _send_groups(self, positions: dict[GroupedCall, int]) -> dict[int, object]:
+        outcomes: dict[int, object] = {}
+        for group in partition(positions):
+            sent = self.run(_capture(group[-1].send(group))) if len(group) > 1 else None
+            for index, call in enumerate(group):
+                outcomes[positions[call]] = sent[index] if isinstance(sent, list) else sent
+        return outcomes
+
+    def _steps(self, plan: StreamPlan[T]) -> Generator[Emit[T] | GroupedCall, object, None]:
+        """Performs the plan's I/O, and leaves its values and its offers for a group to the caller."""
         result: object = None
         error: Exception | None = None
         opened = _Opened()
         try:
             while effect := resume(plan, result, error):
                 result = error = None
-                if isinstance(effect, Emit):
-                    yield effect.value
+                if isinstance(effect, Emit | GroupedCall):
+                    result = yield effect
+                    error = result if isinstance(result, Exception) else None
                     continue
                 try:
                     match effect:
@@ -188,6 +237,8 @@ class Blocking:
                             time.sleep(seconds)
                         case Spawn(other):
                             threading.Thread(target=self.run, args=(other,), name="dayfly-probe", daemon=True).start()
+                        case Gather(plans):
+                            result = [it for batch in _batches(plans) for it in self._gather(batch)]
                         case Resolve(callback):
                             result = callback()
                 except Exception as raised:
@@ -206,6 +257,7 @@ class Asyncio:
         self._pools = Pools[httpx.AsyncClient](http)
         self.watches: WeakSet[_Closable] = WeakSet()
         self._tasks: set[asyncio.Task[None]] = set()
+        self._queues: dict[asyncio.AbstractEventLoop, GroupQueue] = {}
 
     async def aclose(self) -> None:
         _close_all(self.watches)
@@ -218,7 +270,10 @@ class Asyncio:
 
     def spawn(self, plan: Plan[None]) -> asyncio.Task[None]:
         """Runs a plan in the background. If it is a watch's, closing the watch must cancel the task."""
-        task = asyncio.create_task(self.run(plan), name="dayfly-watch")
+        return self._start(self.run(plan), "dayfly-watch")
+
+    def _start(self, work: Coroutine[Any, Any, None], name: str = "dayfly-group") -> asyncio.Task[None]:
+        task = asyncio.create_task(work, name=name)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
@@ -251,6 +306,10 @@ class Asyncio:
                             await asyncio.sleep(seconds)
                         case Spawn(other):
                             self.spawn(other)
+                        case Gather(plans):
+                            result = [it for batch in _batches(plans) for it in await self._gather(batch)]
+                        case GroupedCall():
+                            result = await self._join_group(effect)
                         case Resolve(callback):
                             value = callback()
                             result = await value if inspect.isawaitable(value) else value
@@ -258,6 +317,22 @@ class Asyncio:
                     error = raised
         finally:
             await opened.aclose()
+
+    async def _gather(self, plans: Sequence[Plan[T]]) -> list[T | Exception]:
+        return await asyncio.gather(*(self.run(_capture(plan)) for plan in plans))
+
+    async def _join_group(self, call: GroupedCall) -> object:
+        """Lets the other tasks that are ready make their calls, which then share a request."""
+        loop = asyncio.get_running_loop()
+        if loop not in self._queues:
+            self._queues[loop] = GroupQueue(self.run, self._start)
+            loop.call_soon(lambda: self._queues.pop(loop).send())
+        outcome = self._queues[loop].add(call)
+        timer = loop.call_later(call.limit, settle, outcome, TimeoutError())
+        try:
+            return await outcome
+        finally:
+            timer.cancel()
 
     async def _acquire(self) -> httpx.AsyncClient:
         loop = asyncio.get_running_loop()

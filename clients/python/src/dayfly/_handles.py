@@ -54,7 +54,7 @@ class Handle(Bound[M], Generic[M, V]):
     @call
     def get(self, *, fresh: Fresh | None = None) -> Plan[V]:
         """Returns the current value."""
-        return (yield from self._read_value(fresh, self._reader(fresh).send(Request("GET", self._path))))
+        return self._get(fresh)
 
     @call
     def read(self, *, fresh: Fresh | None = None) -> Plan[Reading[V]]:
@@ -144,6 +144,9 @@ class Handle(Bound[M], Generic[M, V]):
         except Exception as error:
             raise OutcomeUnknown(f"the write was applied, but reading the new value failed: {error}") from error
         return self._value(body)
+
+    def _get(self, fresh: Fresh | None) -> Plan[V]:
+        return (yield from self._read_value(fresh, self._reader(fresh).send(Request("GET", self._path))))
 
     def _read_value(self, fresh: Fresh | None, attempt: Plan[Success], fields: str | None = None) -> Plan[V]:
         return self._value((yield from read_whole(self._reader(fresh), self._path, attempt, fields)).body)

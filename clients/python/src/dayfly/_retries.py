@@ -143,6 +143,8 @@ class Requester:
         end = time.monotonic() + (deadline if poll_seconds is None else poll_seconds)
         # A long poll may overrun its end by the timeout, and so may its last check.
         check_end = end if poll_seconds is None else end + cluster.timeout
+        is_plain = poll_seconds is None and not request.is_stream and "if-none-match" not in request.headers
+        request.group_session = self.session if cluster.grouping and is_plain and not request.base else None
         failures: dict[str, Failure] = {}
         index, applied_at, finding = cluster.preferred, None, Finding.UNKNOWN
         fresh, waiver = self.fresh if self.fresh and request.is_data_read else False, Waiver()
