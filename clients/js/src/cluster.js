@@ -137,11 +137,13 @@ export class Cluster {
    * @param {number} seconds
    * @param {AbortSignal} [signal]
    */
-  async attempt(url, call, limitMs, seconds, signal) {
+  attempt(url, call, limitMs, seconds, signal) {
+    if (this.local) return this.#exchanges.send(url, call, limitMs, seconds, signal);
     const began = timing.now();
-    const result = await this.#exchanges.send(url, call, limitMs, seconds, signal);
-    if (!this.local && !signal?.aborted) this.#outages.record(url, began, result.error);
-    return result;
+    return this.#exchanges.send(url, call, limitMs, seconds, signal).then((result) => {
+      if (!signal?.aborted) this.#outages.record(url, began, result.error);
+      return result;
+    });
   }
 
   async failUnlessRecovered() {

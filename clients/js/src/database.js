@@ -2,7 +2,7 @@ import { importLines } from "./backup.js";
 import { bindMethods } from "./bind.js";
 import { Trigger, View } from "./definitions.js";
 import { checkOptions } from "./error.js";
-import { FRESH_HEADER, isDataPath } from "./fresh.js";
+import { FRESH, FRESH_HEADER, isDataPath } from "./fresh.js";
 import {
   BoundedCounter,
   Counter,
@@ -11,6 +11,7 @@ import {
   Flag,
   GrowingCounter,
   GrowingSet,
+  INTERNAL_COUNTER,
   Pair,
   rankedName,
   Register,
@@ -36,8 +37,6 @@ const DATA_OPTIONS = ["idempotency", "session", "lossTimeoutMs", "acceptIncomple
 
 /** The key of an internal property. It is registered, because there may be several copies of this module. */
 export const URLS = Symbol.for("dayfly.urls");
-/** The key of an internal property with the client's option `fresh`. */
-export const FRESH = Symbol.for("dayfly.fresh");
 /** The key of an internal method, which returns a client of the same cluster without a session. */
 export const WITHOUT_SESSION = Symbol.for("dayfly.withoutSession");
 /** The key of an internal method, which reports the writes that may concern a prefix until a signal. */
@@ -59,6 +58,9 @@ export class Dayfly {
       value: () => (sessionless ??= new Dayfly(urls, { ...options, session: false, fresh: false })),
     });
     Object.defineProperty(this, ON_WRITE, { value: this.#onWrite.bind(this) });
+    Object.defineProperty(this, INTERNAL_COUNTER, {
+      value: (/** @type {string} */ key) => new Counter(this.#transport, "pncounter", key, () => 0, true),
+    });
     bindMethods(this);
   }
 

@@ -145,7 +145,7 @@ function lengthOf(/** @type {Call} */ { path, body = "" }) {
 function keyOf(/** @type {string} */ url, /** @type {Call} */ call, /** @type {Preferences} */ { shared }) {
   // The session token of an urgent call may lack some writes.
   let key = `${url} ${call.write ? "w" : "r"}${call.isUrgent ? "u" : ""} ${shared}`;
-  for (const [name, value] of call.headers) if (!UNSHARED_HEADERS.has(name)) key += `\n${name}:${value}`;
+  for (const name of call.headers.keys()) if (!UNSHARED_HEADERS.has(name)) key += `\n${name}:${call.headers.get(name)}`;
   return key;
 }
 

@@ -10,6 +10,8 @@ import { watch, WATCH_OPTIONS } from "./watch.js";
 /** The causal context of a read that observed nothing. Used for 404 responses, which carry none. */
 const NOTHING_OBSERVED = "01-01-";
 const PAGE_SIZE = 100;
+/** The key of an internal method of the client, which returns a `pncounter` whose methods are not bound. */
+export const INTERNAL_COUNTER = Symbol.for("dayfly.internalCounter");
 const UPDATE_OPTIONS = [...WRITE_OPTIONS, "expiresIn", "expiresAt", "ttlIfNone", "minimal"];
 
 class Handle {
@@ -17,14 +19,14 @@ class Handle {
   #path;
   #empty;
 
-  /** `empty` returns the value to report for a missing key. */
-  constructor(transport, type, key, empty) {
+  /** `empty` returns the value to report for a missing key. An internal handle needs no bound methods. */
+  constructor(transport, type, key, empty, isInternal = false) {
     this.type = type;
     this.key = key;
     this.#transport = transport;
     this.#path = `/v1/data/${type}/${segment(key)}`;
     this.#empty = empty;
-    bindMethods(this);
+    if (!isInternal) bindMethods(this);
   }
 
   async get(options) {
@@ -89,13 +91,18 @@ class Handle {
   }
 
   /** Sends an operation, and returns the body of the response. */
-  async _post(operation, argument, options) {
+  _post(operation, argument, options) {
     checkOptions(options, UPDATE_OPTIONS);
     if (argument === undefined) throw new TypeError(`${operation} needs a value`);
-    const { expiresIn, expiresAt, ttlIfNone, minimal } = options;
-    const body = toWire({ [operation]: argument, expiresIn, expiresAt, ttlIfNone });
-    const request = { method: "POST", path: this.#path, body, write: true, prefer: minimal && "return=minimal" };
-    return (await this.#transport.send(request, options)).json;
+    const wire = ttlToWire(options);
+    wire[operation] = argument;
+    return this._send(finishWire(wire, options.ttlIfNone), options);
+  }
+
+  /** Sends an operation in the format of the HTTP API, with options that have been checked. */
+  async _send(body, options) {
+    const prefer = options.minimal && "return=minimal";
+    return (await this.#transport.send({ method: "POST", path: this.#path, body, write: true, prefer }, options)).json;
   }
 
   async _write(operation, argument, options = {}) {
@@ -255,7 +262,16 @@ export class Pair extends Collection {
  */
 export function toWire(operation) {
   if (!isObject(operation)) throw new TypeError("an operation must be an object");
-  const { expiresIn, expiresAt, ttlIfNone, ...wire } = operation;
+  const { expiresIn, expiresAt, ttlIfNone, ...rest } = operation;
+  return finishWire(Object.assign(ttlToWire({ expiresIn, expiresAt }), rest), ttlIfNone);
+}
+
+/** @returns {Record<string, any>} */
+function ttlToWire({ expiresIn, expiresAt }) {
+  return { expires_in: expiresIn, expires_at: expiresAt instanceof Date ? expiresAt.getTime() : expiresAt };
+}
+
+function finishWire(/** @type {Record<string, any>} */ wire, /** @type {unknown} */ ttlIfNone) {
   if (ttlIfNone !== undefined && ttlIfNone !== false) wire.ttl_if_none = ttlIfNone;
   const amount = wire.increment ?? wire.decrement;
   if (Number.isInteger(amount) && !Number.isSafeInteger(amount)) {
@@ -264,8 +280,9 @@ export function toWire(operation) {
   if (isObject(wire.update)) {
     wire.update = Object.fromEntries(Object.entries(wire.update).map(([name, field]) => [name, toWire(field)]));
   }
-  for (const side of ["fst", "snd"]) if (isObject(wire[side])) wire[side] = toWire(wire[side]);
-  return { expires_in: expiresIn, expires_at: expiresAt instanceof Date ? expiresAt.getTime() : expiresAt, ...wire };
+  if (isObject(wire.fst)) wire.fst = toWire(wire.fst);
+  if (isObject(wire.snd)) wire.snd = toWire(wire.snd);
+  return wire;
 }
 
 /**
@@ -283,5 +300,5 @@ export function toStanding({ rank, score, of }) {
 }
 
 export function isObject(value) {
-  return Object.prototype.toString.call(value) === "[object Object]";
+  return typeof value === "object" && Object.prototype.toString.call(value) === "[object Object]";
 }

@@ -23,10 +23,11 @@ export class HoldingWindow {
   #window;
 
   constructor(/** @type {object} */ db, /** @type {Window} */ window) {
-    this.#all = heldByClient.get(db) ?? new Map();
-    heldByClient.set(db, this.#all);
+    if (!heldByClient.has(db)) heldByClient.set(db, new Map());
+    this.#all = /** @type {Map<any, Held>} */ (heldByClient.get(db));
     this.#name = `${window.handle.type}/${window.handle.key}`;
     this.#window = window;
+    this.key = window.handle.key;
   }
 
   async read(/** @type {import("../index.js").CallOptions} */ options) {
@@ -65,6 +66,7 @@ export class HoldingWindow {
 
   /** @returns {Held | undefined} */
   #held() {
+    if (this.#all.size === 0) return undefined;
     const held = this.#all.get(this.#name);
     if (held && held.count > 0 && held.endsAt > Date.now()) return held;
     this.#all.delete(this.#name);

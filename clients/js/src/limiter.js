@@ -1,6 +1,7 @@
 import { bindMethods } from "./bind.js";
 import { keyFor } from "./bounds.js";
 import { checkOptions } from "./error.js";
+import { FRESH } from "./fresh.js";
 import { HoldingWindow } from "./held-hits.js";
 import { CALL_OPTIONS, READ_OPTIONS } from "./transport.js";
 import { bestEffort, urgent } from "./urgent.js";
@@ -8,16 +9,25 @@ import { FixedWindow, SlidingWindow, total } from "./windows.js";
 
 /**
  * @typedef {import("../index.js").HitOptions} HitOptions
+ * @typedef {import("../index.js").LimitDecision} LimitDecision
+ * @typedef {import("../index.js").ReadOptions} ReadOptions
  * @typedef {import("./windows.js").Slot} Slot
  */
 
 const WINDOWS = { fixed: FixedWindow, sliding: SlidingWindow };
+const FULL_KEYS_MAX = 10_000;
 const PLAIN_HIT = { cost: 1, read: urgent(), write: bestEffort() };
+
+/** @type {WeakMap<object, Map<any, number>>} The keys that have reached their limit, with the end of their window. */
+const fullKeysByClient = new WeakMap();
 
 /** A rate limiter. Its methods are documented in index.d.ts. */
 export class Limiter {
   #limit;
   #window;
+  #isFixed;
+  #isFresh;
+  #fullUntil;
 
   /**
    * @param {object} db
@@ -32,6 +42,10 @@ export class Limiter {
     checkPositive("limit", limit);
     checkPositive("windowMs", windowMs);
     this.#limit = limit;
+    this.#isFixed = algorithm === "fixed";
+    this.#isFresh = db[FRESH];
+    this.#fullUntil = fullKeysByClient.get(db) ?? new Map();
+    fullKeysByClient.set(db, this.#fullUntil);
     this.#window = (/** @type {string} */ id) => {
       if (typeof id !== "string") throw new TypeError(`the id to limit must be a string, not ${typeof id}`);
       return new HoldingWindow(db, new WINDOWS[algorithm](db, keyFor(`${name}/`, id), windowMs));
@@ -42,15 +56,33 @@ export class Limiter {
   async hit(/** @type {string} */ id, /** @type {HitOptions | undefined} */ options) {
     const { cost, read, write } = this.#prepare(options);
     const window = this.#window(id);
-    // Read first, so that a flood of rejected hits causes no writes.
-    const before = await window.read(read);
-    if (total(before) + cost > this.#limit) return this.#decide(before, cost);
+    const { key } = window;
+    if (this.#mustReadFirst(key, cost, read)) {
+      const before = await window.read(read);
+      if (total(before) + cost > this.#limit) return this.#noteIfFull(key, this.#decide(before, cost));
+    }
     const { slots, endsAt } = await window.add(cost, write);
-    if (total(slots) <= this.#limit) return this.#decide(slots, 0);
-    // Concurrent hits have used up the limit since the read.
+    if (total(slots) <= this.#limit) return this.#noteIfFull(key, this.#decide(slots, 0));
+    // Other hits have used up the limit.
+    this.#noteIfFull(key, this.#decide(slots, cost));
     await window.refund(cost, endsAt, write);
     for (const slot of slots) if (slot.endsAt === endsAt) slot.count -= cost;
     return this.#decide(slots, cost);
+  }
+
+  /**
+   * A read keeps a rejected hit from being counted until its refund. That count changes no decision
+   * if a fixed window is already full, so only a flood of such hits needs the read, to avoid writes.
+   */
+  #mustReadFirst(/** @type {string} */ key, /** @type {number} */ cost, /** @type {ReadOptions} */ { fresh }) {
+    return !this.#isFixed || cost > 1 || (fresh ?? this.#isFresh) || Date.now() < (this.#fullUntil.get(key) ?? 0);
+  }
+
+  #noteIfFull(/** @type {string} */ key, /** @type {LimitDecision} */ decision) {
+    if (this.#isFixed && decision.remaining === 0) this.#fullUntil.set(key, decision.resetAt);
+    else this.#fullUntil.delete(key);
+    if (this.#fullUntil.size > FULL_KEYS_MAX) this.#fullUntil.delete(this.#fullUntil.keys().next().value);
+    return decision;
   }
 
   async peek(/** @type {string} */ id, /** @type {HitOptions | undefined} */ options) {
@@ -75,7 +107,7 @@ export class Limiter {
 
   /**
    * Decides whether `cost` more hits fit beside those in `slots`.
-   * @returns {import("../index.js").LimitDecision}
+   * @returns {LimitDecision}
    */
   #decide(/** @type {Slot[]} */ slots, /** @type {number} */ cost) {
     const now = Date.now();

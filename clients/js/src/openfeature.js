@@ -1,11 +1,12 @@
 // A provider for OpenFeature's server SDK. It is documented in openfeature.d.ts.
 
 import { ErrorCode, OpenFeatureEventEmitter, ProviderEvents } from "@openfeature/server-sdk";
-import { FRESH, URLS } from "./database.js";
+import { URLS } from "./database.js";
 import { checkOptions, checkStore } from "./error.js";
 import { evaluate } from "./flag-rules.js";
 import { FlagSource } from "./flag-source.js";
 import { checkFresh } from "./fresh.js";
+import { FRESH } from "./fresh.js";
 
 /**
  * @typedef {import("../index.js").Dayfly} Dayfly

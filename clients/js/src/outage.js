@@ -34,7 +34,7 @@ export class OutageDetector {
 
   /** Records the result of an attempt. `error` is absent if it succeeded. */
   record(/** @type {string} */ url, /** @type {number} */ began, /** @type {any} */ error) {
-    if (!isSilence(error)) return this.#failed.clear();
+    if (!isSilence(error)) return this.#failed.size > 0 ? this.#failed.clear() : undefined;
     if (began - this.#lastAt > GAP_MS && !this.isKnown) this.#failed.clear();
     if (this.#failed.size === 0) this.#firstAt = began;
     this.#failed.add(url);

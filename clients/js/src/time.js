@@ -18,17 +18,21 @@ export const timing = {
  * implementations ignore their signal.
  */
 export function within(ms, signal, promise) {
-  let cancel, abort;
   return new Promise((resolve, reject) => {
-    const expire = () => reject(new DayflyError("timeout", `no response within ${Math.round(ms)} ms`));
-    cancel = timing.startTimer(expire, Math.min(ms, TIMER_MAX_MS));
-    abort = () => reject(aborted(signal));
+    const finish = (/** @type {(outcome: any) => void} */ settle, /** @type {unknown} */ outcome) => {
+      cancelTimer();
+      signal?.removeEventListener("abort", abort);
+      settle(outcome);
+    };
+    const expire = () => finish(reject, new DayflyError("timeout", `no response within ${Math.round(ms)} ms`));
+    const abort = () => finish(reject, aborted(signal));
+    const cancelTimer = timing.startTimer(expire, Math.min(ms, TIMER_MAX_MS));
     signal?.addEventListener("abort", abort);
     if (signal?.aborted) abort();
-    Promise.resolve(promise).then(resolve, reject);
-  }).finally(() => {
-    cancel();
-    signal?.removeEventListener("abort", abort);
+    Promise.resolve(promise).then(
+      (value) => finish(resolve, value),
+      (error) => finish(reject, error),
+    );
   });
 }
 

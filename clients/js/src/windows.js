@@ -1,5 +1,6 @@
 // Counts hits per time window. The Python client stores the same data, in `_limiter.py`.
 
+import { INTERNAL_COUNTER } from "./handles.js";
 import { bestEffort } from "./urgent.js";
 
 /**
@@ -20,7 +21,7 @@ export function total(/** @type {Slot[]} */ slots) {
 /** One counter, whose TTL starts with the first hit. */
 export class FixedWindow {
   constructor(db, /** @type {string} */ key, /** @type {number} */ windowMs) {
-    this.handle = db.pncounter(key);
+    this.handle = db[INTERNAL_COUNTER]?.(key) ?? db.pncounter(key);
     this.windowMs = windowMs;
   }
 
@@ -35,7 +36,8 @@ export class FixedWindow {
 
   /** @returns {Promise<Addition>} */
   async add(/** @type {number} */ cost, /** @type {CallOptions} */ options = {}) {
-    const json = await this.handle._post("increment", cost, { ...options, ...this.#ttl() });
+    const operation = { expires_in: this.windowMs / 1000, increment: cost, ttl_if_none: true };
+    const json = await this.handle._send(operation, options);
     // The response to a retry has no value if the window has ended since the first attempt.
     const endsAt = json.expires_at ?? Date.now();
     return { slots: [{ count: Math.max(cost, Number(json.value)), endsAt }], endsAt };

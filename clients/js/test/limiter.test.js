@@ -43,6 +43,16 @@ test("a limiter at one replica", async (t) => {
       assert.equal((await db.limiter(algorithm, { ...options, limit: 100 }).peek("burst")).remaining, 95);
     });
 
+    await t.test(`${algorithm}: does not count a flood at another client, which soon stops writing`, async () => {
+      await limiter.hit("flood", { cost: 5 });
+      let writes = 0;
+      const other = intercepted((target, init) => ((writes += Number(init.method === "POST")), fetch(target, init)));
+      for (let hit = 0; hit < 10; hit++)
+        assert.equal((await other.limiter(algorithm, options).hit("flood")).allowed, false);
+      assert.equal(writes, algorithm === "fixed" ? 2 : 0);
+      assert.equal((await db.limiter(algorithm, { ...options, limit: 100 }).peek("flood")).remaining, 95);
+    });
+
     await t.test(`${algorithm}: counts a retried hit once`, async () => {
       let writes = 0;
       const lossy = intercepted(async (target, init) => {

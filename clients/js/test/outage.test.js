@@ -91,7 +91,7 @@ test("the stores have a short deadline, unless the client sets one", async () =>
   waits.length = 0;
   const onRetry = () => assert.fail("stop");
   const hasty = new Dayfly("http://unused", { fetch, onRetry, deadlineMs: 500 });
-  await assert.rejects(hasty.limiter("l", { limit: 1, windowMs: 1 }).hit("a"), /stop/);
+  await assert.rejects(hasty.limiter("l", { limit: 1, windowMs: 1 }).peek("a"), /stop/);
   assert.deepEqual(waits, ["wait=0"]);
 });
 
