@@ -20,7 +20,7 @@ pub const CODES: [(u16, &[&str]); 11] = [
     (413, &["payload_too_large", "batch_too_large", "body_too_large", "answer_too_large"]),
     (415, &["bad_content_type"]),
     (422, &["key_reused", "wrong_operation", "bad_value"]),
-    (503, &["not_yet", "busy", "no_rights", "wrong_key", "too_many_waits", "unconfirmed", "no_replica"]),
+    (503, &["not_yet", "busy", "not_grouped", "no_rights", "wrong_key", "too_many_waits", "unconfirmed", "no_replica"]),
     (507, &["store_full", "view_too_large"]),
 ];
 

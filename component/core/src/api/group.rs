@@ -94,7 +94,7 @@ impl Group {
 impl GroupKind {
     /// Parses one call. An error concerns only that call.
     pub fn parse_call(self, request: &Request) -> Result<ApiCall, RequestError> {
-        if let Some((name, _)) = request.headers.iter().find(|(name, _)| !CALL_HEADERS.contains(&&**name)) {
+        if let Some(name) = header::find_other(&request.headers, &CALL_HEADERS) {
             let names = CALL_HEADERS.join(", ");
             return Err(RequestError::BadRequest(format!("a call takes the headers {names}, not {}", quoted(name))));
         }
@@ -129,8 +129,7 @@ fn parse_request(text: &RawValue) -> Result<Request, String> {
     }
     let call: CallBody<'_> = serde_json::from_str(text.get()).map_err(|error| quoted(&error.to_string()))?;
     let (path, query) = call.path.split_once('?').unwrap_or((&call.path, ""));
-    let mut headers: Vec<_> = call.headers.into_iter().collect();
-    headers.iter_mut().for_each(|(name, _)| name.make_ascii_lowercase());
+    let headers = call.headers.into_iter().collect();
     let body = call.body.map_or_else(Vec::new, |body| body.get().into());
     Ok(Request { method: call.method, path: path.to_owned(), query: query.to_owned(), headers, body })
 }

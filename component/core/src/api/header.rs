@@ -20,6 +20,11 @@ pub fn find_any<'n>(headers: &Headers, names: &[&'n str]) -> Option<&'n str> {
     names.iter().copied().find(|name| all(headers, name).next().is_some())
 }
 
+/// Returns the name of a header that is not among `names`.
+pub fn find_other<'h>(headers: &'h Headers, names: &[&str]) -> Option<&'h str> {
+    headers.iter().map(|(name, _)| &**name).find(|name| !names.iter().any(|it| it.eq_ignore_ascii_case(name)))
+}
+
 /// Returns whether `prefer` has a preference that only a host can honour.
 pub fn has_host_preference(headers: &Headers) -> bool {
     ["confirm", "outage", "wait"].into_iter().any(|name| preference(headers, name).is_some())
