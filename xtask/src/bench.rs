@@ -55,6 +55,7 @@ pub struct BenchArgs {
     /// "costs" for small changes to large data. By default, only the operation and dissemination
     /// benchmarks run, because the others are slow. "embedded" compares reads from the npm
     /// package with Redis, "embedded/memory" its memory per item, and "embedded/start" its start.
+    /// "embedded/calls" compares an application's calls and pages with those through ioredis.
     /// "bucket" measures functions that write to one bucket.
     #[arg(verbatim_doc_comment)]
     filter: Option<String>,
@@ -141,8 +142,18 @@ fn run_embedded(workspace: &Workspace, toolchain: &Toolchain, args: &BenchArgs) 
     if args.filter.as_deref() == Some("embedded/memory") {
         return command::run(node.arg("bench/memory.js").args(args.arguments()));
     }
-    let is_start = args.filter.as_deref() == Some("embedded/start");
-    node.arg(if is_start { "bench/start.js" } else { "bench/reads.js" }).args(args.arguments());
+    let script = match args.filter.as_deref() {
+        Some("embedded/start") => "bench/start.js",
+        Some("embedded/calls") => {
+            if !command::is_installed("wrk") {
+                debian::install_servers("the load generator", "wrk")?;
+            }
+            node.env("DAYFLY", DayflyBinary::build(workspace, None, &[])?.path());
+            "bench/calls.js"
+        }
+        _ => "bench/reads.js",
+    };
+    node.arg(script).args(args.arguments());
     let rabbitmq = RabbitMq::start_fresh(workspace, "rabbitmq-benches")?;
     rabbitmq.export_to(&mut node);
     command::run(&mut node)

@@ -8,12 +8,12 @@ import { Redis } from "ioredis";
 import { eventually } from "../../../clients/js/test/servers.js";
 
 /** @returns {Promise<{redis: Redis, stop: () => Promise<void>}>} */
-export async function startRedis() {
+export async function startRedis(/** @type {string[]} */ ...flags) {
   const probe = createServer().listen(0, "127.0.0.1");
   await once(probe, "listening");
   const { port } = probe.address();
   await once(probe.close(), "close");
-  const server = spawn("redis-server", ["--bind", "127.0.0.1", "--port", port, "--save", ""]);
+  const server = spawn("redis-server", ["--bind", "127.0.0.1", "--port", port, "--save", "", ...flags]);
   process.on("exit", () => server.kill());
   let output = "";
   server.stdout.on("data", (bytes) => (output += bytes));

@@ -154,7 +154,10 @@ for (const [transport, Adapter] of Object.entries({ library: BrokerAdapter, sock
       const twins = (await Promise.allSettled(starting)).flatMap(({ value }) => value ?? []);
       const counts = { acknowledged: 0, inDoubt: 0 };
       for (const db of [...twins, ...twins, ...twins]) {
-        const { outcome } = await db.gcounter("n").increment(1).catch((error) => error);
+        const { outcome } = await db
+          .gcounter("n")
+          .increment(1)
+          .catch((error) => error);
         counts.acknowledged += Number(outcome === undefined);
         counts.inDoubt += Number(outcome === "unknown");
       }

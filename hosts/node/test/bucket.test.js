@@ -184,10 +184,12 @@ describe("the store", { concurrency: true }, () => {
     const db = await bucket.server("a");
     await db.gcounter("n").increment();
     await sleep(1100);
-    const stall = sleep(3000);
+    let resume;
+    const stall = new Promise((resolve) => (resume = resolve));
     bucket.intercept = () => stall;
     const write = db.gcounter("n").increment(1, { onRetry: assert.ifError });
     assert.equal(await db.gcounter("n").get(), 1);
+    resume();
     assert.equal(await write, 2);
   });
 
