@@ -1,4 +1,4 @@
-// What all calls of a client share: its URLs, credentials and session, and what it knows of outages.
+// What all calls of a client share: its URLs, credentials, session and outage detector.
 
 import { DayflyError, isControlFlow } from "./error.js";
 import { Exchanges } from "./exchanges.js";

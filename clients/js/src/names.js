@@ -25,7 +25,8 @@ export async function sendNamed(path, send, get) {
   // ":" and "@" are common in keys, and decoding them is harmless.
   if (!isDots && !/%(?!3A|40)/.test(name)) return send(path);
   const start = parent.startsWith("/v1/data/") ? `${parent}?key=` : `${parent.slice(0, -1)}?name=`;
-  // `fetch` encodes "'" only in a query, but an idempotency key needs one spelling for all attempts.
+  // `fetch` encodes "'" only in a query, but an idempotency key needs one spelling for all
+  // attempts.
   const result = await send(start + name.replaceAll("'", "%27") + (query ? `&${query}` : ""));
   const { code, message } = result.error ?? {};
   // Servers require the admin right for unknown paths.

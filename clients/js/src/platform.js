@@ -5,7 +5,7 @@ const scope = globalThis;
 /** Where the package undici and Node keep the dispatcher of `fetch`. */
 const DISPATCHERS = [1, 2].map((version) => Symbol.for(`undici.globalDispatcher.${version}`));
 /** @type {WeakMap<object, boolean>} Whether a `fetch` or a dispatcher is Node's default one. */
-const verdicts = new WeakMap();
+const results = new WeakMap();
 
 /** Returns whether I/O belongs to one incoming request, and must not be shared with another. */
 export function isEdgeRuntime() {
@@ -19,11 +19,13 @@ export function groupsByDefault() {
 
 /** Returns whether `node:http` reaches a server just as `fetch` would. */
 export function isFetchUnconfigured() {
-  return hasNodeFetch() && DISPATCHERS.every((name) => !scope[name] || judge(scope[name], isDefaultAgent));
+  return hasNodeFetch() && DISPATCHERS.every((name) => !scope[name] || testOnce(scope[name], isDefaultAgent));
 }
 
 function hasNodeFetch() {
-  return typeof scope.fetch === "function" && judge(scope.fetch, (it) => String(it).includes("internal/deps/undici"));
+  return (
+    typeof scope.fetch === "function" && testOnce(scope.fetch, (it) => String(it).includes("internal/deps/undici"))
+  );
 }
 
 /** A proxy, a mock or a certificate authority shows in the agent's class or in its options. */
@@ -39,8 +41,8 @@ function isDefaultAgent(/** @type {any} */ agent) {
   );
 }
 
-function judge(/** @type {object} */ subject, /** @type {(subject: any) => boolean} */ test) {
-  let verdict = verdicts.get(subject);
-  if (verdict === undefined) verdicts.set(subject, (verdict = test(subject)));
-  return verdict;
+function testOnce(/** @type {object} */ subject, /** @type {(subject: any) => boolean} */ test) {
+  let result = results.get(subject);
+  if (result === undefined) results.set(subject, (result = test(subject)));
+  return result;
 }

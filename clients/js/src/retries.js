@@ -144,7 +144,8 @@ class Retries {
   #holdSeconds(/** @type {string} */ after, /** @type {number} */ limitMs) {
     const { poll, stream, isUrgent } = this.#call;
     if (poll) return Math.min(POLL_SECONDS_MAX, poll.holdSeconds);
-    // Half of the limit, to distinguish a waiting replica from a frozen one; but a second if it fits.
+    // Half of the limit, to distinguish a waiting replica from a frozen one, or a second if it
+    // fits.
     const half = Math.max(Math.floor(limitMs / 2000), limitMs > 1200 ? 1 : 0);
     const isBrief = isUrgent || (after && this.#finding !== "present" && !stream);
     return isBrief ? Math.min(SESSION_WAIT_SECONDS, half) : Math.min(POLL_SECONDS_MAX, Math.max(1, half));

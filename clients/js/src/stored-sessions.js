@@ -26,7 +26,7 @@ const MAX_AGE_DRIFT_MS = 1000;
  * or later save would write it again. The flag can, because only the first save enables it.
  *
  * In an outage, a replica may lack the session of a cookie. What a page stores there becomes a
- * *draft*, a multi-value register of that name. The first read that can tell whether the session
+ * *draft*, a multi-value register of that name. The first read that knows whether the session
  * exists merges the draft into it, so neither the cookie nor the data is lost.
  */
 export class StoredSessions {

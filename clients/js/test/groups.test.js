@@ -129,7 +129,7 @@ test("every acknowledged increment counts once although replicas are killed unde
   );
 });
 
-test("node:http replaces fetch, unless fetch has a dispatcher of its own", async (t) => {
+test("node:http replaces fetch, unless fetch has a custom dispatcher", async (t) => {
   const agents = [];
   const url = await serve(t, (request, response) => (agents.push(request.headers["user-agent"]), response.end("{}")));
   await (await fetch(url)).text();

@@ -109,7 +109,7 @@ const rows = Object.keys(subjects.ioredis).flatMap((call) =>
     samples: CALLERS.map(() => []),
   })),
 );
-// The cases alternate, so that other load on the machine affects them alike. The first round warms up.
+// The cases alternate, so that other load on the machine affects them alike. Round 0 warms up.
 for (let round = 0; round <= ROUNDS; round++) {
   for (const [at, callers] of CALLERS.entries()) {
     for (const { measure, samples } of rows) samples[at][Math.max(0, round - 1)] = await measure(callers);

@@ -5,7 +5,7 @@ whether it is valid. Deleting the register cannot end a session, because a concu
 write it again. The flag can, because only the first write enables it.
 
 In an outage, a replica may lack the session of a cookie. What a page stores there becomes a *draft*,
-a multi-value register of that name. The first read that can tell whether the session exists merges
+a multi-value register of that name. The first read that knows whether the session exists merges
 the draft into it, so neither the cookie nor the data is lost.
 """
 

@@ -1,5 +1,5 @@
-//! Fuzzes `POST /v1/group/KIND`, with the input as the whole body, and as a call's path and body. No
-//! input may cause a panic or a response that is not JSON.
+//! Fuzzes `POST /v1/group/KIND`, with the input as the whole body, and as a call's path and body.
+//! No input may cause a panic or a response that is not JSON.
 
 #![no_main]
 

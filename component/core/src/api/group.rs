@@ -77,15 +77,15 @@ impl Group {
         let check_call = |request| match check(request) {
             // The replica reports the error of an invalid call.
             Err(_) if self.kind.parse_call(request).is_err() => Ok(()),
-            verdict => verdict,
+            outcome => outcome,
         };
-        let verdicts: Vec<_> = self.calls.iter().map(check_call).collect();
-        if verdicts.iter().all(Result::is_ok) {
+        let outcomes: Vec<_> = self.calls.iter().map(check_call).collect();
+        if outcomes.iter().all(Result::is_ok) {
             return Ok(());
         }
         let mut results = GroupResults::default();
-        for verdict in verdicts {
-            results.push(&ApiResponse::error(&verdict.err().unwrap_or(RequestError::NotGrouped)));
+        for outcome in outcomes {
+            results.push(&ApiResponse::error(&outcome.err().unwrap_or(RequestError::NotGrouped)));
         }
         Err(results.finish())
     }
