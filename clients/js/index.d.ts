@@ -467,6 +467,7 @@ export type ServerErrorCode =
   | "method_not_allowed"
   | "needs_upgrade"
   | "no_replica"
+  | "not_grouped"
   | "no_rights"
   | "no_storage"
   | "no_such_key"
