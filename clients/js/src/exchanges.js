@@ -55,6 +55,7 @@ export class Exchanges {
     const mayGroup = call.mayGroup && isGroupable(call) && this.#isGrouping();
     // Retries go alone, so that whatever has failed a group cannot fail them too.
     call.mayGroup = false;
+    if (!mayGroup) this.#groups.keepOrder(call);
     try {
       const sending = mayGroup ? this.#sendGrouped : this.#sendAlone;
       return await within(limitMs, signal, sending.call(this, url, call, seconds, cancellation));
@@ -83,9 +84,10 @@ export class Exchanges {
    */
   async #sendGrouped(url, call, seconds, cancellation) {
     const preferences = { own: ownPreferences(call), shared: hostPreferences(call, seconds) };
-    const reply = await this.#groups.add(url, call, preferences, cancellation);
-    if (reply) return this.#classify(url, call, reply);
-    return this.#groups.track(this.#sendAlone(url, call, seconds, cancellation));
+    let alone;
+    const sendAlone = () => (alone ??= this.#groups.track(this.#sendAlone(url, call, seconds, cancellation)));
+    const reply = await this.#groups.add(url, { call, preferences, cancellation, sendAlone });
+    return reply ? this.#classify(url, call, reply) : sendAlone();
   }
 
   /**

@@ -8,8 +8,8 @@ import { timing } from "./time.js";
  * @typedef {import("./cluster.js").Call} Call
  * @typedef {import("./http.js").Reply} Reply
  * @typedef {{own: string, shared: string}} Preferences
- * @typedef {{call: Call, preferences: Preferences, cancellation: Cancellation,
- *   resolve: (reply: Reply | undefined) => void, reject: (error: unknown) => void}} Member
+ * @typedef {{call: Call, preferences: Preferences, cancellation: Cancellation, sendAlone: () => unknown}} Offer
+ * @typedef {Offer & {resolve: (reply: Reply | undefined) => void, reject: (error: unknown) => void}} Member
  * @typedef {{url: string, members: Member[], size: number}} Group
  */
 
@@ -59,23 +59,28 @@ export class Groups {
   /**
    * Returns the call's part of its group's response, or undefined if it must be sent alone.
    * @param {string} url
-   * @param {Call} call
-   * @param {Preferences} preferences
-   * @param {Cancellation} cancellation
+   * @param {Offer} offer
    * @returns {Promise<Reply | undefined> | undefined}
    */
-  add(url, call, preferences, cancellation) {
+  add(url, { call, preferences, cancellation, sendAlone }) {
     if (this.#unsupported.size > 0 && timing.now() < (this.#unsupported.get(url) ?? 0)) return undefined;
-    if (this.#open.size === 0) this.#schedule();
     const key = keyOf(url, call, preferences);
+    if (!this.#open.has(key)) this.keepOrder(call);
+    if (this.#open.size === 0) this.#schedule();
     const group = this.#open.get(key) ?? { url, members: [], size: 0 };
     this.#open.set(key, group);
     return new Promise((resolve, reject) => {
-      group.members.push({ call, preferences, cancellation, resolve, reject });
+      group.members.push({ call, preferences, cancellation, sendAlone, resolve, reject });
       group.size += lengthOf(call);
       const callsMax = this.#inFlight === 0 && !this.#isLocal ? FIRST_CALLS_MAX : CALLS_MAX;
       if (group.members.length >= callsMax || group.size > GROUP_LENGTH_MAX) this.#close(key);
     });
+  }
+
+  /** Sends the writes that `call` would overtake, because a replica in this process applies them in order. */
+  keepOrder(/** @type {Call} */ call) {
+    if (!this.#isLocal || !call.write) return;
+    for (const [key, { members }] of this.#open) if (members[0].call.write) this.#close(key);
   }
 
   /**
@@ -105,6 +110,8 @@ export class Groups {
     const { url, members: all } = /** @type {Group} */ (this.#open.get(key));
     this.#open.delete(key);
     const members = all.filter(({ cancellation }) => !cancellation.isCancelled);
+    // A remote call continues in its own asynchronous context, and a local one keeps its place.
+    if (members.length === 1 && this.#isLocal) members[0].sendAlone();
     if (members.length <= 1) return members[0]?.resolve(undefined);
     this.track(this.#exchange(url, members)).then(
       (replies) => members.forEach(({ resolve }, index) => resolve(replies[index])),

@@ -190,3 +190,18 @@ for (const page of ["README.md", "docs/guides/redis.md", "docs/guides/embedded.m
     for (const [actual, expected] of results) assert.deepEqual(actual, expected);
   });
 }
+
+test("concurrent writes are applied in the order of their calls", async (t) => {
+  const db = await connect({ env: {}, log() {} });
+  t.after(() => db.close());
+  const { set, get } = db.lwwregister("k");
+  const kinds = [(text) => set(text), (text) => set(text, { confirm: "local" }), (text) => set(text.repeat(9000))];
+  for (let choice = 0; choice < 81; choice++) {
+    const calls = [...choice.toString(3).padStart(4, "0")].map((kind, at) => kinds[kind](String(at)));
+    assert.deepEqual(
+      (await Promise.all(calls)).map(([first]) => first),
+      ["0", "1", "2", "3"],
+    );
+    assert.equal((await get())[0], "3");
+  }
+});
