@@ -43,8 +43,8 @@ export class StoredSessions {
    * @type {WeakMap<object, {id: string, maxAge: number}>}
    */
   #stored = new WeakMap();
-  /** @type {WeakSet<object>} The session objects that are saved as drafts. */
-  #drafts = new WeakSet();
+  /** @type {WeakMap<object, boolean>} The sessions that are saved as drafts, and whether one is stored. */
+  #drafts = new WeakMap();
 
   constructor(/** @type {Dayfly} */ db, /** @type {import("../express.js").SessionStoreOptions} */ options) {
     const { waitMs = 250, ...others } = options;
@@ -67,11 +67,11 @@ export class StoredSessions {
 
   /** Notes that express-session has made the object `session` from `data`, a result of `get`. */
   adopt(/** @type {string} */ id, /** @type {SessionData} */ session, /** @type {SessionData} */ data) {
-    return this.#drafts.has(data) ? this.markDraft(session) : this.#markStored(id, session);
+    return this.#drafts.has(data) ? this.markDraft(session, true) : this.#markStored(id, session);
   }
 
-  markDraft(/** @type {SessionData} */ session) {
-    this.#drafts.add(session);
+  markDraft(/** @type {SessionData} */ session, isStored = false) {
+    this.#drafts.set(session, isStored);
     return session;
   }
 
@@ -87,7 +87,7 @@ export class StoredSessions {
     const isUndecided = isValid === undefined && !isFresh;
     if (drafts.length === 0) return session ? this.#markStored(id, session) : isUndecided ? undefined : null;
     const merged = Object.assign({}, session, ...drafts, session && { cookie: session.cookie });
-    if (isUndecided) return this.markDraft(merged);
+    if (isUndecided) return this.markDraft(merged, true);
     if (this.#seconds(merged) <= 0) return null;
     await this.#write(id, merged, !isValid, [{ type: "mvregister", key: this.#prefix + id, delete: true }]);
     return merged;
@@ -143,9 +143,11 @@ export class StoredSessions {
   }
 
   async #saveDraft(/** @type {string} */ id, /** @type {SessionData} */ session) {
+    if (isEmpty(session) && !this.#drafts.get(session)) return;
     const [key, expiresIn] = [this.#prefix + id, Math.min(this.#seconds(session), LOGOUT_SECONDS)];
     const change = isEmpty(session) ? { delete: true } : { set: JSON.stringify(session), expiresIn };
     await this.#db.batch([/** @type {any} */ ({ type: "mvregister", key, ...change })], this.#calls.write);
+    this.markDraft(session, !isEmpty(session));
   }
 
   async touch(/** @type {string} */ id, /** @type {SessionData} */ session) {

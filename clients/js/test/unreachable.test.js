@@ -116,3 +116,20 @@ test("a failed read without a callback is no unhandled rejection", async () => {
   store.get("ignored");
   await assert.rejects(store.get("awaited"), { name: "DayflyError" });
 });
+
+test("a page that stores nothing writes no draft for an unknown session", async (t) => {
+  const paths = [];
+  // As in an outage, the read is not fresh.
+  const send = async (url) => (paths.push(new URL(url).pathname), Response.json({ values: [{}, {}, {}] }));
+  const store = sessionStore(session, new Dayfly("http://a.invalid", { fetch: send }), { waitMs: 0, outage: "fail" });
+  const site = (options) => {
+    const app = express().use(session({ secret: "test", resave: false, saveUninitialized: true, ...options }));
+    return serve(
+      t,
+      app.get("/", (_, response) => response.end()),
+    );
+  };
+  const [cookie] = (await fetch(await site({}))).headers.getSetCookie()[0].split(";");
+  await (await fetch(await site({ store }), { headers: { cookie } })).text();
+  assert.deepEqual(paths, ["/v1/read"]);
+});
