@@ -92,7 +92,10 @@ impl HostRuntime {
         if self.lifecycle.phase != RuntimePhase::Running {
             return false;
         }
-        let must_wait = self.requests.awaits_reconnect || self.storage.siblings.next_turn_at.is_some();
+        if self.storage.is_shared && self.requests.postponed.is_empty() && self.requests.has_new_write() {
+            self.storage.siblings.begin_collecting();
+        }
+        let must_wait = self.requests.awaits_reconnect || self.storage.siblings.turns.collects_until.is_some();
         let holds_writes = must_wait && self.driver.is_awake() && !self.driver.is_draining();
         if !self.is_between_invocations() && !self.lifecycle.is_leaving && !holds_writes {
             self.requests.arrived.extend(std::mem::take(&mut self.requests.postponed));
@@ -100,7 +103,7 @@ impl HostRuntime {
         let mut has_admitted = false;
         while let Some(id) = self.requests.arrived.pop_front() {
             let Some(open) = self.requests.open.get(&id) else { continue };
-            let is_write = !is_read(&open.request.method, &open.request.path);
+            let is_write = open.is_write();
             if holds_writes && is_write || self.is_between_invocations() && open.is_watch() {
                 self.requests.postponed.insert(id);
                 continue;
@@ -122,7 +125,7 @@ impl HostRuntime {
             };
             queueing.ask(&mut self.driver, ticket, now);
             if is_write {
-                self.storage.siblings.take_turn();
+                self.storage.siblings.turns.count_write();
             }
             has_admitted = true;
         }
@@ -292,7 +295,11 @@ impl HostRuntime {
     pub(crate) fn remove_request(&mut self, id: u32) -> Option<OpenRequest> {
         self.stop_waiting(id);
         self.note_activity();
-        self.requests.open.remove(&id)
+        let removed = self.requests.open.remove(&id)?;
+        if self.storage.is_shared && self.requests.open.is_empty() {
+            self.storage.siblings.end_turn();
+        }
+        Some(removed)
     }
 
     /// Finishes all requests, because the replica has stopped or could not start.

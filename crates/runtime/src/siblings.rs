@@ -17,8 +17,6 @@ use crate::state::storage::poll_job;
 
 /// How long a slow store can delay a frame.
 const HOLD_MAX: Duration = Duration::from_millis(250);
-/// How long before its turn an instance ends its standby, so that its writes see the siblings'.
-const CATCH_UP_TIME: Duration = Duration::from_millis(2);
 /// How often to look for an instance's deltas. One may have been compacted already.
 const LOOKUPS_MAX: u8 = 3;
 /// How many instances are remembered. Beyond that, all are looked up again.
@@ -81,18 +79,11 @@ impl HostRuntime {
     /// Returns how long the host may stop serving this instance, to leave new requests to its
     /// siblings. Their frames then arrive together, which is much cheaper than one by one.
     pub fn standby_time(&self) -> Option<Duration> {
-        let (requests, siblings) = (&self.requests, &self.storage.siblings);
-        let has_work = requests.open.len() > requests.postponed.len()
+        let has_work = !self.requests.open.is_empty()
             || !self.operations.is_empty()
             || self.driver.unsettled() > 0
             || self.storage.compaction.is_stepping;
-        if has_work || !self.is_serving() {
-            None
-        } else if requests.open.is_empty() {
-            siblings.idle_standby()
-        } else {
-            siblings.next_turn_at?.checked_sub(steady() + CATCH_UP_TIME)
-        }
+        self.storage.siblings.turns.standby_left(steady()).filter(|_| !has_work && self.is_serving())
     }
 
     /// Finishes lookups, and publishes the frames that have waited. Returns whether there were any.

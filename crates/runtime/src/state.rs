@@ -6,4 +6,5 @@ pub mod lifecycle;
 pub mod requests;
 pub mod siblings;
 pub mod storage;
+pub mod turns;
 pub mod watches;

@@ -42,7 +42,7 @@ async fn handle(request: Request) -> Result<Response, Error> {
 }
 
 async fn respond(request: Request) -> Result<Response, ErrorCode> {
-    availability::note_activity();
+    availability::note_arrival();
     let instance = match SpinInstance::get().await {
         Ok(instance) => instance,
         Err(reason) => {

@@ -33,7 +33,7 @@ pub const SETTINGS: [WritersCase; 2] = [
     WritersCase { name: "spin/writers/default", flags: &[] },
     WritersCase {
         name: "spin/writers/reused",
-        flags: &["--max-instance-reuse-count", "10000", "--max-instance-concurrent-reuse-count", "256"],
+        flags: &["--max-instance-reuse-count", "1000000", "--max-instance-concurrent-reuse-count", "256"],
     },
 ];
 

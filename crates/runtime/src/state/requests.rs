@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dayfly_common::http::confirm::Confirmation;
 use dayfly_common::http::origin::cors_headers;
-use dayfly_common::http::wait::WaitOptions;
+use dayfly_common::http::wait::{WaitOptions, is_read};
 use dayfly_common::http::{is_api_header, wake};
 use dayfly_common::watches::{PollQueue, ReadId, is_poll};
 
@@ -84,7 +84,7 @@ pub struct OpenRequests {
     pub arrived: VecDeque<u32>,
     /// Whether a connection has just been lost, and writes wait for one attempt to replace it.
     pub awaits_reconnect: bool,
-    /// Those writes, writes that wait for their instance's turn, and watches that arrived between
+    /// Those writes, writes that wait for further ones, and watches that arrived between
     /// invocations, which must not wake the replica.
     pub postponed: BTreeSet<u32>,
     pub bootstrapping: Vec<u32>,
@@ -132,6 +132,10 @@ impl OpenRequests {
         !self.arrived.is_empty() || !self.bootstrapping.is_empty() || Rc::strong_count(&self.dropped) > 1
     }
 
+    pub fn has_new_write(&self) -> bool {
+        self.arrived.iter().filter_map(|id| self.open.get(id)).any(OpenRequest::is_write)
+    }
+
     pub fn retry_blocked_writes(&mut self) {
         if let count @ 1.. = u32::try_from(self.blocked_writes.len()).unwrap_or(u32::MAX) {
             self.retry_at.get_or_insert_with(|| steady() + WRITE_RETRY_INTERVAL.max(WRITE_RETRY_SHARE * count));
@@ -154,6 +158,10 @@ impl OpenRequests {
 impl OpenRequest {
     pub fn with_cors(&self, response: PlainResponse) -> PlainResponse {
         response.with(self.origin.as_deref().map(cors_headers).unwrap_or_default())
+    }
+
+    pub fn is_write(&self) -> bool {
+        !is_read(&self.request.method, &self.request.path)
     }
 
     pub fn is_watch(&self) -> bool {

@@ -8,15 +8,10 @@ use dayfly_common::storage::{DeltaStamp, ReceivedStamps};
 use crate::clock::steady;
 use crate::replica::types::Frame;
 use crate::state::storage::Job;
+use crate::state::turns::WriteTurns;
 
-/// How long a sibling counts as writing after its latest frame.
-const WRITING_FOR: Duration = Duration::from_millis(400);
-/// How long an instance leaves the store to each such sibling between its own writes.
-const TURN: Duration = Duration::from_millis(5);
-/// The most turns that it waits for.
-const TURNS_MAX: usize = 15;
-/// With this many writing siblings, an instance without requests leaves new ones to them.
-const CROWD: usize = 3;
+/// How long a sibling counts as writing after its latest frame. It must outlast a standby.
+const WRITING_FOR: Duration = Duration::from_secs(1);
 
 /// Whether another instance uses this instance's store.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,8 +50,7 @@ pub struct Siblings {
     pub last_stamp: Option<DeltaStamp>,
     /// Whether a new instance has yet to look for deltas that were stored while it loaded.
     pub is_catching_up: bool,
-    /// When this instance may apply further writes.
-    pub next_turn_at: Option<Duration>,
+    pub turns: WriteTurns,
 }
 
 impl Siblings {
@@ -66,24 +60,15 @@ impl Siblings {
         self.instances.values().filter(|it| matches!(it, Kinship::Sibling(at) if now < *at + WRITING_FOR)).count()
     }
 
-    /// Makes later writes wait for one turn of each writing sibling. Every sibling receives each
-    /// frame, and the store commits one delta at a time, so few large ones are much cheaper.
-    pub fn take_turn(&mut self) {
-        if self.next_turn_at.is_none() && self.writing_count() > 0 {
-            self.next_turn_at = Some(steady() + self.round());
-        }
+    pub fn begin_collecting(&mut self) {
+        self.turns.begin_collecting(self.writing_count(), steady());
     }
 
-    /// Returns how long an instance without requests should take no new ones.
-    pub fn idle_standby(&self) -> Option<Duration> {
-        (self.writing_count() >= CROWD).then(|| 2 * self.round())
-    }
-
-    fn round(&self) -> Duration {
-        TURN * self.writing_count().min(TURNS_MAX) as u32
+    pub fn end_turn(&mut self) {
+        self.turns.end(self.writing_count(), steady());
     }
 
     pub fn due(&self) -> Option<Duration> {
-        self.held_frames.front().map(|held| held.until).into_iter().chain(self.next_turn_at).min()
+        self.held_frames.front().map(|held| held.until).into_iter().chain(self.turns.collects_until).min()
     }
 }

@@ -163,10 +163,10 @@ impl CheckpointJobs {
         [self.announce_at, self.collecting.as_ref().map(|it| it.until), self.siblings.due()].into_iter().flatten().min()
     }
 
-    /// Ends the waits for writes and for this instance's turn, once their time is over.
+    /// Ends the waits for further writes, once their time is over.
     pub fn expire(&mut self) {
         self.collecting.take_if(|it| it.until <= steady());
-        self.siblings.next_turn_at.take_if(|at| *at <= steady());
+        self.siblings.turns.collects_until.take_if(|at| *at <= steady());
     }
 
     pub fn force_save(&mut self, id: u32) {

@@ -14,14 +14,23 @@ use super::clock::{block, sleep_ms};
 
 /// How long after its last activity the instance counts as available.
 const QUIET_MS: u64 = 1;
-/// How often slow work waits for that. By default Spin sends an instance 16 requests at a time.
-const WAITS_MAX: usize = 16;
+/// How often slow work waits for that: twice for each of the 16 requests that Spin sends an
+/// instance at a time.
+const WAITS_MAX: usize = 32;
 
 thread_local! {
     static ACTIVE_AT: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    /// How many requests have arrived since the instance was last quiet.
+    static ARRIVALS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Records that a request has arrived, or that Spin has I/O to do for this instance.
+/// Records that a request has arrived.
+pub fn note_arrival() {
+    ARRIVALS.set(ARRIVALS.get().saturating_add(1));
+    note_activity();
+}
+
+/// Records that Spin has I/O to do for this instance.
 pub fn note_activity() {
     ACTIVE_AT.set(steady());
 }
@@ -44,9 +53,13 @@ pub async fn until_quiet() {
     for _ in 0..WAITS_MAX {
         // The task of a request that Spin has just accepted runs first.
         yield_async().await;
-        if is_quiet() {
+        if !is_quiet() {
+            sleep_ms(QUIET_MS).await;
+        } else if ARRIVALS.take() > 1 {
+            // After two requests in a row, Spin needs a second wait to notice that all tasks wait.
+            block(Duration::from_micros(1));
+        } else {
             return;
         }
-        sleep_ms(QUIET_MS).await;
     }
 }

@@ -1,0 +1,88 @@
+//! Makes siblings take turns, so that concurrent writes gather in few instances.
+//!
+//! Every sibling receives each frame, and the store commits one delta at a time, so few large
+//! batches are much cheaper than many small ones.
+
+use std::mem::take;
+use std::time::Duration;
+
+/// With this many writing siblings, an instance that gets concurrent writes takes turns with them.
+const CROWD: usize = 3;
+/// How long an instance collects writes in its turn.
+const COLLECT_TIME: Duration = Duration::from_millis(15);
+/// How long it then stands by for each writing sibling, per write after the first.
+const TURN_PER_WRITE: Duration = Duration::from_millis(25);
+/// The longest standby for each writing sibling.
+const TURN_MAX: Duration = Duration::from_millis(60);
+/// The longest standby. Spin drops an instance after an idle second, which would waste its load.
+const STANDBY_MAX: Duration = Duration::from_millis(800);
+
+/// An instance's turns. A turn lasts until the instance has answered all its requests.
+#[derive(Default)]
+pub struct WriteTurns {
+    /// When the instance applies the writes that it is collecting.
+    pub collects_until: Option<Duration>,
+    /// The number of writes in the current turn.
+    writes: u32,
+    /// When the standby after the latest turn ends, if that turn was followed by one.
+    standby_until: Option<Duration>,
+}
+
+impl WriteTurns {
+    /// Makes writes wait for further ones, if the instance is taking turns.
+    pub fn begin_collecting(&mut self, writing_siblings: usize, now: Duration) {
+        if self.standby_until.is_some() && writing_siblings >= CROWD {
+            self.collects_until.get_or_insert(now + COLLECT_TIME);
+        }
+    }
+
+    pub fn count_write(&mut self) {
+        self.writes = self.writes.saturating_add(1);
+    }
+
+    /// Ends a turn, and plans the standby after it. None follows a single write, or the instances
+    /// that a burst leaves behind would throttle a lone client.
+    pub fn end(&mut self, writing_siblings: usize, now: Duration) {
+        let turn = TURN_MAX.min(TURN_PER_WRITE * take(&mut self.writes).saturating_sub(1));
+        let standby = STANDBY_MAX.min(turn * u32::try_from(writing_siblings).unwrap_or(u32::MAX));
+        self.standby_until = (writing_siblings >= CROWD && !turn.is_zero()).then(|| now + standby);
+    }
+
+    /// Returns how much longer an instance without requests should take no new ones.
+    pub fn standby_left(&self, now: Duration) -> Option<Duration> {
+        self.standby_until?.checked_sub(now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Duration = Duration::from_secs(1);
+
+    fn after_turn(writes: u32, siblings: usize) -> WriteTurns {
+        let mut turns = WriteTurns::default();
+        (0..writes).for_each(|_| turns.count_write());
+        turns.end(siblings, NOW);
+        turns.begin_collecting(siblings, NOW);
+        turns
+    }
+
+    #[test]
+    fn lone_writes_and_few_siblings_never_wait() {
+        for turns in [after_turn(0, 30), after_turn(1, 30), after_turn(16, CROWD - 1)] {
+            assert_eq!((turns.standby_left(NOW), turns.collects_until), (None, None));
+        }
+    }
+
+    #[test]
+    fn standby_grows_with_the_load_and_ends_before_spin_drops_the_instance() {
+        let standbys = [(2, 3), (16, 3), (16, 10), (256, 1_000)].map(|(writes, siblings)| {
+            let turns = after_turn(writes, siblings);
+            assert!(turns.collects_until.is_some());
+            assert_eq!(turns.standby_left(NOW + Duration::from_secs(1)), None);
+            turns.standby_left(NOW).unwrap()
+        });
+        assert!(standbys.is_sorted_by(|shorter, longer| shorter < longer), "{standbys:?}");
+    }
+}
