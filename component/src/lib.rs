@@ -222,6 +222,16 @@ impl bucket::Guest for ReplicaComponent {
         (parts, effects.into())
     }
 
+    fn snapshot_removals() -> (Option<Vec<Vec<u8>>>, Effects) {
+        let (parts, effects) = with_replica(Replica::snapshot_removals);
+        (parts, effects.into())
+    }
+
+    fn copy(cursor: Option<String>, max_bytes: u32) -> (Option<bucket::Slice>, Effects) {
+        let (slice, effects) = with_replica(|replica, turn| replica.copy(cursor.as_deref(), max_bytes as usize, turn));
+        (slice.map(|it| bucket::Slice { frame: it.frame, next: it.next }), effects.into())
+    }
+
     fn discard() -> Effects {
         with_replica(Replica::discard).into()
     }

@@ -54,6 +54,7 @@ use crate::store::Store;
 use crate::time::{Timestamp, Turn};
 use crate::views::{TICK_ROWS, ViewRegistry};
 use crate::wire::frame::FrameBody;
+pub use bucket::Slice;
 use combiner::Combiner;
 use corrections::Corrections;
 use deadlines::Deadline;

@@ -29,6 +29,11 @@ impl LogLimits {
         self.head_bytes / 4
     }
 
+    /// Returns the size of a slice of a copy, which leaves room in the head for writes.
+    pub(crate) fn slice_bytes(self) -> u32 {
+        u32::try_from(self.full_bytes() / 2).unwrap_or(u32::MAX)
+    }
+
     /// Returns the size of one commit at most, and of a head that must first be compacted.
     pub(crate) fn full_bytes(self) -> u64 {
         self.head_bytes * 8
@@ -79,6 +84,15 @@ impl Snapshot {
         format!("snapshot-{:016x}-{:016x}", self.generation, self.random)
     }
 
+    /// Returns the next snapshot of `head`, without its random number and size.
+    pub fn at_end_of(head: &Head) -> Self {
+        Self { generation: head.generation(), end: head.end(), chain: head.chain, random: 0, bytes: 0 }
+    }
+
+    pub fn from_fields([generation, end, chain, random, bytes]: [u64; 5]) -> Self {
+        Self { generation, end, chain, random, bytes }
+    }
+
     /// Returns the fields as they are encoded.
     pub fn fields(self) -> [u64; 5] {
         [self.generation, self.end, self.chain, self.random, self.bytes]
@@ -119,8 +133,7 @@ impl Head {
     /// Decodes a head. An error continues a sentence that begins with the object's name.
     pub fn decode(object: &[u8]) -> Result<Self, &'static str> {
         let ([database, version, first, chain], snapshot, segments, frames): EncodedHead<_> = format::decode(object)?;
-        let snapshot =
-            snapshot.map(|[generation, end, chain, random, bytes]| Snapshot { generation, end, chain, random, bytes });
+        let snapshot = snapshot.map(Snapshot::from_fields);
         let segments = segments.into_iter().map(|[first, end, random, bytes]| Segment { first, end, random, bytes });
         let head = Self { database, version, first, chain, snapshot, segments: segments.collect(), frames };
         if head.is_valid() { Ok(head) } else { Err(CORRUPT) }
@@ -181,7 +194,12 @@ impl Head {
 
     /// Returns whether a new replica would read more from segments than from a new snapshot.
     pub(crate) fn is_snapshot_due(&self, limits: LogLimits) -> bool {
-        let newer = || self.segments.iter().filter(|it| it.end > self.snapshot_end());
+        self.has_outgrown_snapshot(self.snapshot_end(), limits)
+    }
+
+    /// Returns whether the segments after `position` are enough to make a snapshot due.
+    pub(crate) fn has_outgrown_snapshot(&self, position: u64, limits: LogLimits) -> bool {
+        let newer = || self.segments.iter().filter(|it| it.end > position);
         let (count, bytes) = (newer().count(), newer().map(|it| it.bytes).sum::<u64>());
         let is_worthwhile = count >= FEW_SEGMENTS || bytes >= 2 * limits.head_bytes;
         count >= limits.segments || (is_worthwhile && bytes >= self.snapshot_bytes())

@@ -7,6 +7,7 @@
 mod attempts;
 mod conditions;
 mod contention;
+mod copy;
 mod format;
 mod head;
 mod inspection;
@@ -16,6 +17,7 @@ mod object;
 mod opening;
 mod s3;
 
+pub use copy::{Slice, SliceRequest, SnapshotKind};
 pub use head::{Head, LogLimits};
 pub use inspection::{check_commits, check_conditions, inspect};
 pub use link::{BucketLink, LinkTask};

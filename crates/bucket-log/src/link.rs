@@ -6,6 +6,7 @@ use dayfly_amqp::Source;
 use dayfly_common::driving::OVERLOADED;
 use dayfly_driver::{Driver, Host, Now};
 
+use crate::copy::{SliceRequest, SnapshotKind};
 use crate::log::{BucketLog, LogBatch, LogEvent, LogFailure};
 use crate::object::ObjectRequest;
 
@@ -20,7 +21,9 @@ pub enum LinkTask {
     /// See [`LogEvent::Merge`].
     Merge(LogBatch),
     /// See [`LogEvent::Snapshot`].
-    Snapshot,
+    Snapshot(SnapshotKind),
+    /// See [`LogEvent::Copy`].
+    Copy(SliceRequest),
     /// See [`LogEvent::Discard`].
     Discard,
     /// Call `Driver::linked`.
@@ -84,11 +87,12 @@ impl BucketLink {
                 Some(LogEvent::Request(id, request)) => LinkTask::Request(id, request),
                 Some(LogEvent::Merge(batch)) => LinkTask::Merge(batch),
                 // Frames that the replica produces while it is not linked are not published.
-                Some(LogEvent::Snapshot) if !driver.is_linked() || driver.has_unpublished() => {
+                Some(LogEvent::Snapshot(_) | LogEvent::Copy(_)) if !driver.is_linked() || driver.has_unpublished() => {
                     self.log.snapshot(None);
                     continue;
                 }
-                Some(LogEvent::Snapshot) => LinkTask::Snapshot,
+                Some(LogEvent::Snapshot(kind)) => LinkTask::Snapshot(kind),
+                Some(LogEvent::Copy(request)) => LinkTask::Copy(request),
                 Some(LogEvent::Discard) => LinkTask::Discard,
                 Some(LogEvent::Warning(text)) => LinkTask::Warning(text),
                 Some(LogEvent::Failed(failure)) => {

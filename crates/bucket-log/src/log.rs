@@ -17,6 +17,7 @@ use self::catching_up::CatchUp;
 use self::compaction::Compaction;
 use crate::conditions::EtagForm;
 use crate::contention::Contention;
+use crate::copy::{SliceRequest, SnapshotKind};
 use crate::head::{Head, LogLimits, count_within};
 use crate::object::{HEAD_KEY, ObjectRequest};
 use crate::opening::Opening;
@@ -65,8 +66,10 @@ pub enum LogEvent {
     Settled(Vec<(FrameId, BrokerOutcome)>),
     /// Pass this frame to `inbox.receive`.
     Returned(Vec<u8>),
-    /// Call `bucket.snapshot`, publish its frames, and pass its parts to [`BucketLog::snapshot`].
-    Snapshot,
+    /// Take this snapshot, publish its frames, and pass its parts to [`BucketLog::snapshot`].
+    Snapshot(SnapshotKind),
+    /// Call `bucket.copy`, publish its frames, and pass its slice to [`BucketLog::copied`].
+    Copy(SliceRequest),
     /// Call `bucket.discard`.
     Discard,
     /// The unsettled frames have been dropped, and may or may not be in the log.
@@ -115,7 +118,8 @@ impl Purpose {
 
 #[derive(Debug)]
 struct QueuedFrame {
-    id: FrameId,
+    /// `None` for a slice of a copy, whose outcome the replica does not await.
+    id: Option<FrameId>,
     body: Vec<u8>,
     /// Whether it is appended to the log, as opposed to returned to the replica.
     is_logged: bool,
@@ -235,8 +239,10 @@ impl BucketLog {
             Route::One(_) => self.probes.push((id, body)),
             // A read-only replica keeps its corrections to itself, and fires no trigger.
             _ if self.access.rejection.is_some() => self.settled.push((id, BrokerOutcome::Confirmed)),
-            Route::Everyone => self.queue.push_back(QueuedFrame { id, body, is_logged: true }),
-            Route::Anyone | Route::Combiner => self.queue.push_back(QueuedFrame { id, body, is_logged: false }),
+            Route::Everyone => self.queue.push_back(QueuedFrame { id: Some(id), body, is_logged: true }),
+            Route::Anyone | Route::Combiner => {
+                self.queue.push_back(QueuedFrame { id: Some(id), body, is_logged: false })
+            }
             Route::Log => self.compaction.requested.push(id),
         }
     }
@@ -380,7 +386,7 @@ impl BucketLog {
         let count = count + self.queue.iter().skip(count).take_while(|it| !it.is_logged).count();
         self.compaction.note_settled(count);
         for QueuedFrame { id, body, is_logged } in self.queue.drain(..count) {
-            self.settled.push((id, BrokerOutcome::Confirmed));
+            self.settled.extend(id.map(|id| (id, BrokerOutcome::Confirmed)));
             self.events.extend((!is_logged).then_some(LogEvent::Returned(body)));
         }
     }

@@ -1,6 +1,8 @@
 //! Performs the tasks of a replica's bucket, whose requests become `fetch` commands.
 
-use dayfly_bucket_log::{LinkTask, LogBatch, LogFailure, ObjectOutcome, ObjectReply, S3Request, S3Response};
+use dayfly_bucket_log::{
+    LinkTask, LogBatch, LogFailure, ObjectOutcome, ObjectReply, S3Request, S3Response, Slice, SnapshotKind,
+};
 
 use crate::clock::{now, wall_ms};
 use crate::credentials::Lookup;
@@ -30,11 +32,21 @@ impl HostRuntime {
                 LinkTask::Merge(batch) => {
                     self.merge_log(batch).unwrap_or_else(|it| self.fail_bucket(LogFailure::Fatal(it)))
                 }
-                LinkTask::Snapshot => {
-                    let (parts, effects) = bucket::snapshot();
+                LinkTask::Snapshot(kind) => {
+                    let (parts, effects) = match kind {
+                        SnapshotKind::Whole => bucket::snapshot(),
+                        SnapshotKind::Removals => bucket::snapshot_removals(),
+                    };
                     self.take(effects);
                     if let Some(access) = self.link.bucket() {
                         access.link.log.snapshot(parts);
+                    }
+                }
+                LinkTask::Copy(request) => {
+                    let (slice, effects) = bucket::copy(request.cursor.as_deref(), request.max_bytes);
+                    self.take(effects);
+                    if let Some(access) = self.link.bucket() {
+                        access.link.log.copied(slice.map(|it| Slice { frame: it.frame, next: it.next }));
                     }
                 }
                 LinkTask::Discard => self.take(bucket::discard()),

@@ -117,6 +117,28 @@ describe("short invocations", { concurrency: true }, () => {
     assert.equal((await (await bucket.server("reader")).lwwregister("page").get()).trim(), "15");
   });
 
+  test("the log stays bounded if no invocation can upload the whole database", async (t) => {
+    const bucket = await MemoryBucket.start(t);
+    bucket.intercept = ({ method, name, headers }) => {
+      const isWhole = method === "PUT" && name.startsWith("snapshot") && headers["content-length"] > 10_000;
+      return isWhole ? { status: 500 } : undefined;
+    };
+    const [keys, writes] = [12, 96];
+    const page = (db, index) => db.lwwregister(`page${index % keys}`);
+    for (let first = 0; first < writes; first += 8) {
+      const invoke = await bucket.function(`function${first}`);
+      for (let index = first; index < first + 8; index++) {
+        await invoke(20_000, (db) => page(db, index).set(`${index}`.padEnd(33_000), { minimal: true }));
+      }
+    }
+    const bytes = [...bucket.objects.values()].reduce((sum, { body }) => sum + body.length, 0);
+    assert.ok(bytes < 5 * keys * 33_000, `${bytes} bytes in ${[...bucket.objects.keys()]}`);
+    const reader = await bucket.server("reader");
+    for (let index = writes - keys; index < writes; index++) {
+      assert.equal((await page(reader, index).get()).trim(), `${index}`);
+    }
+  });
+
   test("a write to a silent store fails within its invocation, with one account of its outcome", async (t) => {
     const bucket = await MemoryBucket.start(t);
     const invoke = await bucket.function("a");

@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
-use dayfly_bucket_log::{BucketLog, LogBatch, LogEvent, LogFailure, ObjectOutcome, ObjectRequest};
+use dayfly_bucket_log::{
+    BucketLog, LogBatch, LogEvent, LogFailure, ObjectOutcome, ObjectRequest, Slice, SliceRequest, SnapshotKind,
+};
 use dayfly_core::effect::{Effects, PublishOutcome, Receipt, Route};
 use dayfly_core::replica::{LogEnd, Replica};
 use dayfly_core::time::Timestamp;
@@ -45,6 +47,8 @@ struct SimBucketHost {
     /// The length of the log when each unsettled probe was published.
     probes: BTreeMap<Vec<u8>, u64>,
     run_at: Option<u64>,
+    /// The kind of the latest snapshot.
+    snapshot_kind: SnapshotKind,
 }
 
 /// The store and the state of its hosts.
@@ -58,9 +62,16 @@ pub struct SimBucket {
 impl SimCluster<'_> {
     pub(super) fn start_bucket_host(&mut self, id: SimNodeId, plan: BucketPlan) -> Result<()> {
         let log = BucketLog::new(plan.limits, None, self.rng.number());
-        self.bucket
-            .hosts
-            .insert(id, SimBucketHost { log, replies: VecDeque::new(), probes: BTreeMap::new(), run_at: None });
+        self.bucket.hosts.insert(
+            id,
+            SimBucketHost {
+                log,
+                replies: VecDeque::new(),
+                probes: BTreeMap::new(),
+                run_at: None,
+                snapshot_kind: SnapshotKind::Whole,
+            },
+        );
         self.schedule(0, SimEvent::Bucket(id, BucketEvent::Poll));
         self.with_core(id, |replica, _| replica.use_bucket())
     }
@@ -150,8 +161,14 @@ impl SimCluster<'_> {
         self.schedule(after_ms, SimEvent::Bucket(id, event));
     }
 
+    fn is_lost_upload(&self, id: SimNodeId, request: &ObjectRequest) -> bool {
+        matches!(request, ObjectRequest::Put(key, ..) if key.starts_with("snapshot"))
+            && self.plan.bucket.is_some_and(|it| it.loses_snapshots)
+            && self.bucket.hosts[&id].snapshot_kind == SnapshotKind::Whole
+    }
+
     fn send_request(&mut self, id: SimNodeId, number: u64, request: ObjectRequest) {
-        let is_cut_off = self.disconnected.contains(&id);
+        let is_cut_off = self.disconnected.contains(&id) || self.is_lost_upload(id, &request);
         if !is_cut_off && !self.happens(self.plan.failure) {
             return self.transmit_event(id, BucketEvent::Arrive(Some(number), request));
         }
@@ -194,10 +211,21 @@ impl SimCluster<'_> {
                 let merged = self.with_core(id, |replica, turn| replica.merge_log((&parts, &frames), end, turn))?;
                 self.apply_effects(id, &merged.map_err(|reason| anyhow!(reason))?)?;
             }
-            LogEvent::Snapshot => {
-                let (parts, effects) = self.with_core(id, Replica::snapshot)?;
+            LogEvent::Snapshot(kind) => {
+                let (parts, effects) = match kind {
+                    SnapshotKind::Whole => self.with_core(id, Replica::snapshot)?,
+                    SnapshotKind::Removals => self.with_core(id, Replica::snapshot_removals)?,
+                };
+                self.bucket.hosts.entry(id).and_modify(|host| host.snapshot_kind = kind);
                 self.apply_effects(id, &effects)?;
                 self.bucket.hosts.entry(id).and_modify(|host| host.log.snapshot(parts));
+            }
+            LogEvent::Copy(SliceRequest { cursor, max_bytes }) => {
+                let (slice, effects) =
+                    self.with_core(id, |replica, turn| replica.copy(cursor.as_deref(), max_bytes as usize, turn))?;
+                self.apply_effects(id, &effects)?;
+                let slice = slice.map(|it| Slice { frame: it.frame, next: it.next });
+                self.bucket.hosts.entry(id).and_modify(|host| host.log.copied(slice));
             }
             LogEvent::Settled(outcomes) => {
                 let receipts = outcomes.into_iter().map(|(frame, outcome)| Receipt {

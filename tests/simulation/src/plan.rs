@@ -99,6 +99,8 @@ pub struct BucketPlan {
     pub limits: LogLimits,
     /// The longest interval at which each host reads the log, as for a watch.
     pub poll_ms: Option<u64>,
+    /// Whether no upload of the whole state ever finishes.
+    pub loses_snapshots: bool,
 }
 
 impl SimPlan {
@@ -206,10 +208,17 @@ impl SimPlan {
     pub fn use_bucket(&mut self, rng: &mut SimRng) {
         let mut pick = |choices: &[u64]| choices[rng.below(choices.len() as u64) as usize];
         let limits = LogLimits { head_bytes: pick(&[300, 1_000, 4_000]), segments: pick(&[1, 4]) as usize };
-        self.bucket = Some(BucketPlan { limits, poll_ms: Some(1_000.max(self.awake_ms / 30)) });
         (self.failure, self.lateness, self.late_ms) = (pick(&[0, 30, 100]), pick(&[0, 50]), 400);
         self.latency_ms = 1..pick(&[4, 30]);
+        let poll_ms = Some(1_000.max(self.awake_ms / 30));
+        self.bucket = Some(BucketPlan { limits, poll_ms, loses_snapshots: false });
         (self.loss, self.config.log_bytes) = (0, 0);
+    }
+
+    /// In a third of the runs, lets no upload of the whole state to the bucket finish.
+    pub fn may_lose_snapshots(&mut self, rng: &mut SimRng) {
+        let loses_snapshots = rng.below(3) == 2;
+        self.bucket.iter_mut().for_each(|bucket| bucket.loses_snapshots = loses_snapshots);
     }
 
     /// Returns whether the cluster can grow large enough to send its deltas through a combiner.

@@ -26,7 +26,7 @@ fn seeds() -> Range<u64> {
 
 #[test]
 fn all_features_match_the_model() {
-    let report = features::run_bucket_seeds(seeds());
+    let report = features::run_copying_seeds(seeds());
     report.save_histories(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("bucket")).unwrap();
     println!("{report}");
     assert!(report.violations.is_empty(), "broken rules: {:?}", report.violations.keys());
@@ -39,6 +39,12 @@ fn probe_waits_for_its_own_read() {
         let report = features::run_bucket_seeds(seed..seed + 1);
         assert!(report.violations.is_empty(), "{report}");
     }
+}
+
+#[test]
+fn writer_does_not_take_a_slice_for_the_deletion_of_its_former_total() {
+    let report = features::run_copying_seeds(1..2);
+    assert!(report.violations.is_empty(), "{report}");
 }
 
 #[test]
@@ -68,7 +74,7 @@ struct Rig(SimCluster<'static>);
 
 impl Rig {
     fn new(limits: LogLimits) -> Self {
-        let bucket = Some(BucketPlan { limits, poll_ms: None });
+        let bucket = Some(BucketPlan { limits, poll_ms: None, loses_snapshots: false });
         let mut cluster = crate::cluster(SimPlan { folds: true, bucket, ..SimPlan::fault_free() });
         cluster.confirmed = Some(BTreeMap::new());
         Self(cluster)
@@ -273,5 +279,32 @@ fn requested_snapshot_replaces_the_whole_log() -> Result<()> {
     assert_eq!(kinds, ["attempts", "check", "database", "head", "snapshot"]);
     rig.refresh(reader)?;
     assert_eq!(rig.get(reader, COUNTER)["value"], 30);
+    Ok(())
+}
+
+/// Each function makes one write, and is killed 100 ms later.
+#[test]
+fn log_stays_bounded_if_no_snapshot_upload_finishes() -> Result<()> {
+    const KEYS: usize = 60;
+    let mut rig = Rig::new(LogLimits { head_bytes: 1_000, segments: 16 });
+    rig.0.plan.bucket.iter_mut().for_each(|plan| plan.loses_snapshots = true);
+    let (path, value) = (|n: usize| format!("/v1/data/lwwregister/k{}", n % KEYS), |n: usize| format!("{n:0400}"));
+    let mut largest = Vec::new();
+    for round in 0..10 {
+        let mut bytes = 0;
+        for n in round * KEYS..(round + 1) * KEYS {
+            let function = rig.start()?;
+            rig.send(function, &path(n), &json!({"set": value(n)}))?;
+            rig.0.run_for(100)?;
+            rig.0.kill(function);
+            bytes = bytes.max(rig.objects().values().map(Vec::len).sum());
+        }
+        largest.push(bytes);
+    }
+    assert!(largest.iter().all(|bytes| *bytes < 5 * KEYS * 500), "{largest:?}");
+    let reader = rig.start()?;
+    for n in 9 * KEYS..10 * KEYS {
+        assert_eq!(rig.get(reader, &path(n))["value"], value(n));
+    }
     Ok(())
 }

@@ -10,16 +10,26 @@ use super::Replica;
 use super::node::bucket::LogEnd;
 use super::node::writes::REMOVALS_MAX;
 use super::sealing::KeyState;
+use super::shared_store::{format_cursor, parse_cursor};
 use crate::effect::Effects;
 use crate::ids::dot::Dot;
+use crate::ids::intervals::DotSet;
 use crate::store::DotRange;
 use crate::time::{Timestamp, Turn};
-use crate::wire::frame::Frame;
+use crate::wire::frame::{Frame, FrameBody};
 use crate::wire::writes::EncodedWrites;
 
 /// The approximate size of a part of a snapshot.
 const PART_BYTES: usize = 256 << 10;
 const UNREADABLE: &str = "the log has data that this version cannot decode, or that belongs to another cluster";
+
+/// One step of a copy of all live entries into the log.
+pub struct Slice {
+    /// The encrypted frame.
+    pub frame: Vec<u8>,
+    /// Where the next slice begins, or `None` at the end of the state.
+    pub next: Option<String>,
+}
 
 impl Replica {
     /// Selects the bucket's log instead of a broker. Must be called right after the start.
@@ -119,13 +129,44 @@ impl Replica {
     /// Returns the encrypted parts of the whole state, unless it has writes that are not published.
     pub fn snapshot(&mut self, turn: &mut Turn<'_>) -> (Option<Vec<Vec<u8>>>, Effects) {
         self.begin(turn);
-        self.node.flush(turn);
-        let is_published = self.node.is_consistent() && !self.node.outbox.has_failed_writes();
-        let parts = is_published.then(|| {
-            let pieces = self.node.store.walk_down(DotRange::ALL, None, PART_BYTES).filter(|it| !it.chunk.is_empty());
-            pieces.map(|piece| self.sealing.seal_part(piece.chunk.encode(), turn)).collect()
-        });
+        let parts = self.publish_all(turn).then(|| self.sealed_parts(None, turn));
         (parts, self.effects(turn))
+    }
+
+    /// Works like [`Self::snapshot`], but omits the live entries, which [`Self::copy`] returns.
+    pub fn snapshot_removals(&mut self, turn: &mut Turn<'_>) -> (Option<Vec<Vec<u8>>>, Effects) {
+        self.begin(turn);
+        let parts = self.publish_all(turn).then(|| self.sealed_parts(Some(&self.node.store.removed_dots()), turn));
+        (parts, self.effects(turn))
+    }
+
+    fn sealed_parts(&self, only: Option<&DotSet>, turn: &mut Turn<'_>) -> Vec<Vec<u8>> {
+        let pieces = self.node.store.walk_down(DotRange::ALL, only, PART_BYTES).filter(|it| !it.chunk.is_empty());
+        pieces.map(|piece| self.sealing.seal_part(piece.chunk.encode(), turn)).collect()
+    }
+
+    /// Returns about `max_bytes` of live entries from `cursor`, unless the state has writes that
+    /// are not published. An invalid cursor starts the copy again.
+    pub fn copy(&mut self, cursor: Option<&str>, max_bytes: usize, turn: &mut Turn<'_>) -> (Option<Slice>, Effects) {
+        self.begin(turn);
+        let slice = self.publish_all(turn).then(|| self.slice(cursor, max_bytes, turn));
+        (slice, self.effects(turn))
+    }
+
+    fn slice(&self, cursor: Option<&str>, max_bytes: usize, turn: &mut Turn<'_>) -> Slice {
+        let rest = DotRange { high: cursor.and_then(parse_cursor).unwrap_or(DotRange::ALL.high), ..DotRange::ALL };
+        // A writer would take a frame that lacks one of its former totals for a deletion.
+        let live = self.node.store.live_dots();
+        let covers = self.node.store.split_down(rest, Some(&live), max_bytes).next().unwrap_or(rest);
+        let body = self.node.encode(FrameBody::Delta(self.node.store.chunk(covers, Some(&live))), turn);
+        let next = (covers.low > rest.low).then(|| format_cursor(covers.low));
+        Slice { frame: self.sealing.seal_broadcast(&self.node, body, turn), next }
+    }
+
+    /// Sends the write batch, and returns whether all writes in the state are then published.
+    fn publish_all(&mut self, turn: &mut Turn<'_>) -> bool {
+        self.node.flush(turn);
+        self.node.is_consistent() && !self.node.outbox.has_failed_writes()
     }
 
     /// Collects expired entries and takes a step of folding, ahead of a client's write.

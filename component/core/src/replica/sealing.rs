@@ -184,6 +184,10 @@ impl Sealing {
         &self.state
     }
 
+    pub fn seal_broadcast(&self, node: &Node, body: Vec<u8>, turn: &mut Turn<'_>) -> Vec<u8> {
+        self.keys.seal(body, SealDestination::Everyone, [&node.config.cluster, ""], || nonce(turn))
+    }
+
     pub fn seal_part(&self, chunk: Vec<u8>, turn: &mut Turn<'_>) -> Vec<u8> {
         self.keys.seal(chunk, SealDestination::Storage, ["", ""], || nonce(turn))
     }

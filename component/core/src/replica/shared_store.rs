@@ -111,11 +111,11 @@ impl Replica {
 }
 
 /// Formats a dot with a fixed width, so that cursors sort like their dots.
-fn format_cursor(Dot { writer: WriterId(writer), seq: Seq(seq) }: Dot) -> String {
+pub(super) fn format_cursor(Dot { writer: WriterId(writer), seq: Seq(seq) }: Dot) -> String {
     format!("{writer:032x}-{seq:016x}")
 }
 
-fn parse_cursor(text: &str) -> Option<Dot> {
+pub(super) fn parse_cursor(text: &str) -> Option<Dot> {
     let (writer, seq) = text.split_once('-')?;
     Some(Dot { writer: WriterId(u128::from_str_radix(writer, 16).ok()?), seq: Seq(u64::from_str_radix(seq, 16).ok()?) })
 }

@@ -26,6 +26,19 @@ pub struct StatePiece {
 }
 
 impl Store {
+    /// Returns the dots of all live entries.
+    pub fn live_dots(&self) -> DotSet {
+        let live = self.context().map(|(writer, seen)| (writer, self.live_intervals(writer, 0, seen.max())));
+        live.filter(|(_, seqs)| !seqs.is_empty()).collect()
+    }
+
+    /// Returns the dots that this store has seen, and that have no live entry.
+    pub fn removed_dots(&self) -> DotSet {
+        let removed =
+            self.context().map(|(writer, seen)| (writer, seen.subtract(&self.live_intervals(writer, 0, seen.max()))));
+        removed.filter(|(_, seqs)| !seqs.is_empty()).collect()
+    }
+
     /// Extracts a chunk that covers exactly the given dots, omitting any that this store has not
     /// seen.
     pub fn extract(&self, dots: &DotSet) -> Chunk {

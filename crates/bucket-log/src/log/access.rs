@@ -66,7 +66,7 @@ impl BucketLog {
             self.events.push_back(LogEvent::Warning(format!("the bucket rejects this replica's writes: {reason}")));
             self.discard_writes();
         }
-        self.settled.extend(self.queue.drain(..).map(|frame| (frame.id, BrokerOutcome::Confirmed)));
+        self.settled.extend(self.queue.drain(..).filter_map(|frame| Some((frame.id?, BrokerOutcome::Confirmed))));
         self.abandon_compaction();
         (self.access, self.failures) = (WriteAccess::new(EtagForm::default()), 0);
         self.access.rejection = Some((reason, now));

@@ -7,8 +7,9 @@ use std::time::Duration;
 use dayfly_amqp::BrokerOutcome;
 use dayfly_driver::FrameId;
 
-use super::{BucketLog, LogEvent, Purpose};
-use crate::attempts::SnapshotAttempts;
+use super::{BucketLog, LogEvent, Purpose, QueuedFrame};
+use crate::attempts::{SnapshotAttempts, SnapshotStep};
+use crate::copy::{LogCopy, Slice, SliceRequest, SnapshotKind};
 use crate::format;
 use crate::head::{Head, LogLimits, Segment, Snapshot};
 use crate::object::{ATTEMPTS_KEY, Condition, ObjectOutcome, ObjectRequest};
@@ -17,8 +18,6 @@ use crate::object::{ATTEMPTS_KEY, Condition, ObjectOutcome, ObjectRequest};
 /// an instance right after its last response.
 const HOLD_MAX: Duration = Duration::from_millis(1_500);
 const DELETES_MAX: usize = 8;
-const UNFINISHED: &str = "snapshots are not finishing, so the log keeps growing: allow a longer timeout, or send \
-    POST /v1/snapshot to a replica that has one";
 
 #[derive(Clone, Copy, Debug)]
 enum NewObject {
@@ -44,6 +43,11 @@ enum CompactionStep {
     /// Lists the objects, to find an upload that another replica has begun.
     FindingUpload,
     AwaitingState,
+    AwaitingRemovals,
+    /// A slice of a copy is in the queue.
+    Copying,
+    /// Stores how far the copy has come.
+    RecordingCopy,
     Uploading(NewObject),
     Uploaded(NewObject),
     /// Holds the keys that remain to be deleted, once the listing has arrived.
@@ -56,7 +60,7 @@ pub(super) struct Compaction {
     /// The frames that ask for a snapshot of the whole log, and those that the current one serves.
     pub requested: Vec<FrameId>,
     served: Vec<FrameId>,
-    /// How many of the queued frames the snapshot includes. It must not be adopted without them.
+    /// How many queued frames the snapshot or slice includes. It must not be used without them.
     unstored: usize,
     holds_until: Duration,
     /// The earlier uploads of the snapshot that is due.
@@ -110,16 +114,28 @@ impl BucketLog {
         let (Some(parts), Some((head, _))) = (parts, &self.head) else {
             return self.end_compaction(BrokerOutcome::Failed);
         };
-        let (body, random) = (format::encode(parts), self.rng.next_u64());
-        let (generation, end, chain, bytes) = (head.generation(), head.end(), head.chain, body.len() as u64);
+        let completes_copy = matches!(self.compaction.step, CompactionStep::AwaitingRemovals);
+        let copy = self.compaction.attempts.copy.as_ref().filter(|_| completes_copy);
+        let base = copy.map_or_else(|| Snapshot::at_end_of(head), |copy| copy.snapshot);
+        let body = format::encode(parts);
+        let snapshot = Snapshot { random: self.rng.next_u64(), bytes: base.bytes + body.len() as u64, ..base };
         self.compaction.unstored = self.queue.len();
-        let snapshot = Snapshot { generation, end, chain, random, bytes };
         if self.compaction.served.is_empty() {
             self.compaction.attempts.add(snapshot, head, self.queue.is_empty());
-            let record = self.compaction.attempts.encode();
-            self.send(Purpose::Record, ObjectRequest::Put(ATTEMPTS_KEY.to_owned(), record, Condition::Always));
+            self.send(Purpose::Record, self.attempts_request());
         }
         self.upload(NewObject::Snapshot(snapshot), body);
+    }
+
+    /// Completes [`LogEvent::Copy`].
+    pub fn copied(&mut self, slice: Option<Slice>) {
+        let (Some(Slice { frame, next }), Some((head, _))) = (slice, &self.head) else {
+            return self.end_compaction(BrokerOutcome::Failed);
+        };
+        let copy = self.compaction.attempts.copy.get_or_insert_with(|| LogCopy::begin(head));
+        (copy.snapshot.bytes, copy.next) = (copy.snapshot.bytes + frame.len() as u64, next);
+        self.queue.push_back(QueuedFrame { id: None, body: frame, is_logged: true });
+        (self.compaction.step, self.compaction.unstored) = (CompactionStep::Copying, self.queue.len());
     }
 
     /// Takes the step that the current head calls for.
@@ -128,9 +144,10 @@ impl BucketLog {
         let is_waiting = self.pending.values().any(|purpose| matches!(purpose, Purpose::Compact));
         let Some((head, _)) = &self.head else { return };
         match &mut self.compaction.step {
-            CompactionStep::Idle if needs_room => self.upload_segment(),
+            CompactionStep::Idle | CompactionStep::Copying if needs_room => self.upload_segment(),
             CompactionStep::Idle if !self.compaction.requested.is_empty() => self.ask_for_state(),
             CompactionStep::SegmentDue => self.upload_segment(),
+            CompactionStep::Copying if self.compaction.unstored == 0 => self.record_copy(),
             CompactionStep::Uploaded(object) if head.has_passed(&object.key()) => {
                 match (*object, head.names(&object.key())) {
                     (NewObject::Segment(_), true) if head.is_snapshot_due(self.limits) => {
@@ -178,31 +195,68 @@ impl BucketLog {
             (ObjectOutcome::Done(_, object), Some((head, _))) => SnapshotAttempts::decode(&object, head),
             _ => SnapshotAttempts::default(),
         };
-        if self.compaction.attempts.len() == 0 {
+        if !self.compaction.attempts.has_uploads() {
             return self.continue_snapshot(&[]);
         }
         self.compaction.step = CompactionStep::FindingUpload;
         self.send(Purpose::Compact, ObjectRequest::List);
     }
 
-    /// Adopts a finished upload among the objects with these `keys`, or begins another when due.
+    /// Adopts a finished upload among the objects with these `keys`, or makes another attempt.
     fn continue_snapshot(&mut self, keys: &[String]) {
         let attempts = &self.compaction.attempts;
-        let is_due = |(head, _): &(Head, String)| head.is_snapshot_due(self.limits) && attempts.is_retry_due(head);
         if let Some(snapshot) = attempts.finished(keys) {
             self.compaction.step = CompactionStep::Uploaded(NewObject::Snapshot(snapshot));
-        } else if self.head.as_ref().is_some_and(is_due) {
-            self.events.extend((attempts.len() > 1).then(|| LogEvent::Warning(UNFINISHED.to_owned())));
-            self.ask_for_state();
+            return;
+        }
+        // A requested snapshot goes first.
+        let head = self.head.as_ref().filter(|_| self.compaction.requested.is_empty());
+        match head.map_or(SnapshotStep::Wait, |(head, _)| attempts.next_step(head, self.limits)) {
+            SnapshotStep::Wait => self.end_compaction(BrokerOutcome::Confirmed),
+            SnapshotStep::Upload(SnapshotKind::Whole) => self.ask_for_state(),
+            SnapshotStep::CopySlice(cursor) => {
+                self.compaction.step = CompactionStep::AwaitingState;
+                self.events.push_back(LogEvent::Copy(SliceRequest { cursor, max_bytes: self.limits.slice_bytes() }));
+            }
+            SnapshotStep::Upload(SnapshotKind::Removals) => self.ask_for_removals(),
+        }
+    }
+
+    /// Records a slice that the log now has.
+    fn record_copy(&mut self) {
+        let end = self.position();
+        let Some(copy) = &mut self.compaction.attempts.copy else { return };
+        copy.end = end;
+        if copy.next.is_none() {
+            return self.ask_for_removals();
+        }
+        self.compaction.step = CompactionStep::RecordingCopy;
+        self.send(Purpose::Compact, self.attempts_request());
+    }
+
+    /// Moves the latest slice to a segment, whose adoption leads to the next slice.
+    fn continue_copy(&mut self) {
+        if self.head.as_ref().is_some_and(|(head, _)| !head.frames.is_empty()) {
+            self.upload_segment();
         } else {
+            // The writer of the segment continues the copy.
             self.end_compaction(BrokerOutcome::Confirmed);
         }
+    }
+
+    fn ask_for_removals(&mut self) {
+        self.compaction.step = CompactionStep::AwaitingRemovals;
+        self.events.push_back(LogEvent::Snapshot(SnapshotKind::Removals));
+    }
+
+    fn attempts_request(&self) -> ObjectRequest {
+        ObjectRequest::Put(ATTEMPTS_KEY.to_owned(), self.compaction.attempts.encode(), Condition::Always)
     }
 
     fn ask_for_state(&mut self) {
         self.compaction.served = std::mem::take(&mut self.compaction.requested);
         self.compaction.step = CompactionStep::AwaitingState;
-        self.events.push_back(LogEvent::Snapshot);
+        self.events.push_back(LogEvent::Snapshot(SnapshotKind::Whole));
     }
 
     fn upload(&mut self, object: NewObject, body: Vec<u8>) {
@@ -215,6 +269,11 @@ impl BucketLog {
             (CompactionStep::ReadingAttempts, outcome) => self.take_attempts(outcome),
             (CompactionStep::FindingUpload, ObjectOutcome::Listed(keys)) => self.continue_snapshot(&keys),
             (CompactionStep::FindingUpload, _) => self.continue_snapshot(&[]),
+            (CompactionStep::RecordingCopy, ObjectOutcome::Done(..)) => self.continue_copy(),
+            (CompactionStep::RecordingCopy, outcome) => {
+                self.warn("cannot record the progress of a snapshot", &outcome);
+                self.end_compaction(BrokerOutcome::Failed);
+            }
             (CompactionStep::Uploading(object), ObjectOutcome::Done(..)) => {
                 self.compaction.step = CompactionStep::Uploaded(*object);
             }

@@ -55,11 +55,18 @@ impl DrivenInstance {
                 Err(CallError::Refused(reason)) => return Err(Ended::Refused(error_of(LogFailure::Fatal(reason)))),
                 Err(CallError::Lost(lost)) => return Err(Ended::Lost(lost)),
             },
-            LinkTask::Snapshot => {
-                let (parts, effects) = self.instance.snapshot().map_err(Ended::Lost)?;
-                self.take(effects);
+            LinkTask::Snapshot(kind) => {
+                let (parts, effects) = self.instance.snapshot(kind).map_err(Ended::Lost)?;
+                effects.into_iter().for_each(|effects| self.take(effects));
                 if let Some(bucket) = &mut self.connection.bucket {
                     bucket.link.log.snapshot(parts);
+                }
+            }
+            LinkTask::Copy(request) => {
+                let (slice, effects) = self.instance.copy(&request).map_err(Ended::Lost)?;
+                effects.into_iter().for_each(|effects| self.take(effects));
+                if let Some(bucket) = &mut self.connection.bucket {
+                    bucket.link.log.copied(slice);
                 }
             }
             LinkTask::Discard => {

@@ -1,7 +1,7 @@
 //! Calls the interface in `wit/bucket.wit`.
 
-use dayfly_bucket_log::LogBatch;
-use wasmtime::component::{ComponentType, Func, Lower};
+use dayfly_bucket_log::{LogBatch, Slice, SliceRequest, SnapshotKind};
+use wasmtime::component::{ComponentType, Func, Lift, Lower};
 
 use super::{Instance, function, not_started};
 use crate::contract::Effects;
@@ -16,7 +16,15 @@ struct WitLogEnd {
     bucket_time: Option<u64>,
 }
 
-type SnapshotResult = (Option<Vec<Vec<u8>>>, Effects);
+#[derive(ComponentType, Lift)]
+#[component(record)]
+struct WitSlice {
+    frame: Vec<u8>,
+    next: Option<String>,
+}
+
+/// A part of the state, if it is available. An older component that lacks the call has no effects.
+type Extracted<T> = (Option<T>, Option<Effects>);
 
 impl Instance {
     pub(crate) fn use_bucket(&mut self) -> Result<(), Lost> {
@@ -32,9 +40,22 @@ impl Instance {
         merged.map_err(CallError::Refused)
     }
 
-    pub(crate) fn snapshot(&mut self) -> Result<SnapshotResult, Lost> {
-        let snapshot = self.bucket_export("snapshot")?;
-        self.call(|store, _| Ok(snapshot.typed::<(), (SnapshotResult,)>(&*store)?.call(store, ())?.0))
+    pub(crate) fn snapshot(&mut self, kind: SnapshotKind) -> Result<Extracted<Vec<Vec<u8>>>, Lost> {
+        let name = match kind {
+            SnapshotKind::Whole => "snapshot",
+            SnapshotKind::Removals => "snapshot-removals",
+        };
+        let Ok(snapshot) = self.bucket_export(name) else { return Ok((None, None)) };
+        let ((parts, effects),) = self.call(|store, _| snapshot.typed(&*store)?.call(store, ()))?;
+        Ok((parts, Some(effects)))
+    }
+
+    pub(crate) fn copy(&mut self, request: &SliceRequest) -> Result<Extracted<Slice>, Lost> {
+        let Ok(copy) = self.bucket_export("copy") else { return Ok((None, None)) };
+        let arguments = (request.cursor.as_deref(), request.max_bytes);
+        let ((slice, effects),): ((Option<WitSlice>, Effects),) =
+            self.call(|store, _| copy.typed(&*store)?.call(store, arguments))?;
+        Ok((slice.map(|it| Slice { frame: it.frame, next: it.next }), Some(effects)))
     }
 
     pub(crate) fn discard(&mut self) -> Result<Effects, Lost> {

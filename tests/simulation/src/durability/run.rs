@@ -65,6 +65,7 @@ pub fn run_bucket_seeds(seeds: Range<u64>) -> DurabilityReport {
     merged(in_parallel(seeds, |seed| {
         let mut run = Run::new(seed, &CoreFactory);
         run.cluster.plan.use_bucket(&mut run.rng);
+        run.cluster.plan.may_lose_snapshots(&mut run.rng);
         run.finish()
     }))
 }

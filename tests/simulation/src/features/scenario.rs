@@ -81,12 +81,17 @@ pub struct FeatureScenario<'m> {
 /// With `earlier`, each cluster starts with replicas of that version, runs both versions for a
 /// third of the steps, and then completes the upgrade.
 pub fn run_seeds(seeds: Range<u64>, earlier: Option<&dyn InstanceFactory>) -> FeatureReport {
-    run_all(seeds, Variant { earlier, renewed_keys: RENEWED_KEYS, has_bucket: false })
+    run_all(seeds, Variant { earlier, renewed_keys: RENEWED_KEYS, ..Variant::default() })
 }
 
 /// Like [`run_seeds`], with a bucket in place of the broker.
 pub fn run_bucket_seeds(seeds: Range<u64>) -> FeatureReport {
-    run_all(seeds, Variant { earlier: None, renewed_keys: RENEWED_KEYS, has_bucket: true })
+    run_all(seeds, Variant { renewed_keys: RENEWED_KEYS, has_bucket: true, ..Variant::default() })
+}
+
+/// Like [`run_bucket_seeds`], but in some runs the state must be copied in slices.
+pub fn run_copying_seeds(seeds: Range<u64>) -> FeatureReport {
+    run_all(seeds, Variant { earlier: None, renewed_keys: RENEWED_KEYS, has_bucket: true, may_lose_snapshots: true })
 }
 
 /// What a seed does not decide about its run.
@@ -95,6 +100,7 @@ struct Variant<'m> {
     earlier: Option<&'m dyn InstanceFactory>,
     renewed_keys: usize,
     has_bucket: bool,
+    may_lose_snapshots: bool,
 }
 
 fn run_all(seeds: Range<u64>, variant: Variant<'_>) -> FeatureReport {
@@ -169,11 +175,14 @@ fn draw_plan(rng: &mut SimRng) -> SimPlan {
 }
 
 impl<'m> FeatureScenario<'m> {
-    fn new(seed: u64, Variant { earlier, renewed_keys, has_bucket }: Variant<'m>) -> Self {
+    fn new(seed: u64, Variant { earlier, renewed_keys, has_bucket, may_lose_snapshots }: Variant<'m>) -> Self {
         let mut rng = SimRng::new(seed, "features");
         let mut plan = draw_plan(&mut rng);
         if has_bucket {
             plan.use_bucket(&mut rng);
+        }
+        if may_lose_snapshots {
+            plan.may_lose_snapshots(&mut rng);
         }
         let limits = ModelLimits { skew_ms: pick(&mut rng, &[0, 0, 400]), retention_ms: plan.config.retention_ms };
         let (mut keys, mut items) = (Vec::new(), Vec::new());
