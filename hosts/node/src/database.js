@@ -2,11 +2,12 @@ import { Dayfly as Client } from "../generated/client/src/database.js";
 import { checkOptions, DayflyError } from "../generated/client/src/error.js";
 import { LOCAL } from "../generated/client/src/local.js";
 import { timing, within } from "../generated/client/src/time.js";
+import { startDeadline } from "./deadlines.js";
 import { cacheHandles } from "./handle-cache.js";
 import { createHandler, listen } from "./http.js";
 import { awaitStart, createHost, wrapHandler } from "./lambda.js";
 import { LOCAL_URL, LocalReplica } from "./local.js";
-import { nextTurn, startTimer, steadyMs } from "./real-time.js";
+import { nextTurn, steadyMs } from "./real-time.js";
 import { givenSetting, splitOptions } from "./settings.js";
 import { warnAboutPileUp, warnAboutSettings } from "./warnings.js";
 
@@ -20,7 +21,7 @@ const START_TIMEOUT_MS = 30_000;
 const CLOSE_TIMEOUT_MS = 10_000;
 const RETENTION_MAX_SECONDS = 604_800;
 
-Object.assign(timing, { now: steadyMs, startTimer });
+Object.assign(timing, { now: steadyMs, startTimer: startDeadline });
 
 /** A client with its own replica. Its methods are documented in index.d.ts. */
 export class Dayfly extends Client {
