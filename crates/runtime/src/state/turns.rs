@@ -17,7 +17,7 @@ const TURN_MAX: Duration = Duration::from_millis(60);
 /// The longest standby. Spin drops an instance after an idle second, which would waste its load.
 const STANDBY_MAX: Duration = Duration::from_millis(800);
 
-/// An instance's turns. A turn lasts until the instance has answered all its requests.
+/// An instance's turns. A turn lasts until the instance has no open request.
 #[derive(Default)]
 pub struct WriteTurns {
     /// When the instance applies the writes that it is collecting.
