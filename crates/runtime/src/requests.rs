@@ -93,7 +93,7 @@ impl HostRuntime {
             return false;
         }
         if self.storage.is_shared && self.requests.postponed.is_empty() && self.requests.has_new_write() {
-            self.storage.siblings.begin_collecting();
+            self.storage.siblings.turns.begin_collecting(steady());
         }
         let must_wait = self.requests.awaits_reconnect || self.storage.siblings.turns.collects_until.is_some();
         let holds_writes = must_wait && self.driver.is_awake() && !self.driver.is_draining();

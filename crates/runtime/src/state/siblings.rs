@@ -60,10 +60,6 @@ impl Siblings {
         self.instances.values().filter(|it| matches!(it, Kinship::Sibling(at) if now < *at + WRITING_FOR)).count()
     }
 
-    pub fn begin_collecting(&mut self) {
-        self.turns.begin_collecting(self.writing_count(), steady());
-    }
-
     pub fn end_turn(&mut self) {
         self.turns.end(self.writing_count(), steady());
     }

@@ -14,8 +14,9 @@ const COLLECT_TIME: Duration = Duration::from_millis(15);
 const TURN_PER_WRITE: Duration = Duration::from_millis(25);
 /// The longest standby for each writing sibling.
 const TURN_MAX: Duration = Duration::from_millis(60);
-/// The longest standby. Spin drops an instance after an idle second, which would waste its load.
-const STANDBY_MAX: Duration = Duration::from_millis(800);
+/// The longest standby. It must end well before an idle instance leaves, or a new one would wait in
+/// vain for its response to a bootstrap request.
+const STANDBY_MAX: Duration = Duration::from_millis(500);
 
 /// An instance's turns. A turn lasts until the instance has no open request.
 #[derive(Default)]
@@ -29,9 +30,10 @@ pub struct WriteTurns {
 }
 
 impl WriteTurns {
-    /// Makes writes wait for further ones, if the instance is taking turns.
-    pub fn begin_collecting(&mut self, writing_siblings: usize, now: Duration) {
-        if self.standby_until.is_some() && writing_siblings >= CROWD {
+    /// Makes writes wait for further ones, if the instance is taking turns. It meanwhile reads what
+    /// has arrived during its standby, which may be the end of its connection.
+    pub fn begin_collecting(&mut self, now: Duration) {
+        if self.standby_until.is_some() {
             self.collects_until.get_or_insert(now + COLLECT_TIME);
         }
     }
@@ -64,7 +66,7 @@ mod tests {
         let mut turns = WriteTurns::default();
         (0..writes).for_each(|_| turns.count_write());
         turns.end(siblings, NOW);
-        turns.begin_collecting(siblings, NOW);
+        turns.begin_collecting(NOW);
         turns
     }
 
@@ -76,11 +78,11 @@ mod tests {
     }
 
     #[test]
-    fn standby_grows_with_the_load_and_ends_before_spin_drops_the_instance() {
-        let standbys = [(2, 3), (16, 3), (16, 10), (256, 1_000)].map(|(writes, siblings)| {
+    fn standby_grows_with_the_load_and_ends_before_the_instance_leaves() {
+        let standbys = [(2, 3), (16, 3), (16, 6), (256, 1_000)].map(|(writes, siblings)| {
             let turns = after_turn(writes, siblings);
             assert!(turns.collects_until.is_some());
-            assert_eq!(turns.standby_left(NOW + Duration::from_secs(1)), None);
+            assert_eq!(turns.standby_left(NOW + Duration::from_millis(600)), None);
             turns.standby_left(NOW).unwrap()
         });
         assert!(standbys.is_sorted_by(|shorter, longer| shorter < longer), "{standbys:?}");
