@@ -1,4 +1,4 @@
-// Serves the timeouts of all calls with one timer, since nearly every call ends long before its own.
+// Serves the timeouts of all calls with one timer, since nearly every call ends long before that.
 
 import { startTimer, steadyMs } from "./real-time.js";
 
