@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::ops::{Index, IndexMut};
 use std::rc::Rc;
 
+use crate::ids::digest;
 use crate::structures::blocks::{BlockPosition, Blocks};
 use crate::structures::bytes::compare;
 use crate::structures::pages::Pages;
@@ -191,7 +192,8 @@ impl CellTable {
         };
         let hint = &self.hints[usize::from(cell.name.starts_with('\0'))];
         let found = self.sorted.search_beside(hint.get(), order);
-        let found = found.unwrap_or_else(|| self.by_name.search(&self.sorted, cell.name.as_bytes(), order));
+        let name_hash = || digest::hash([cell.name.as_bytes()]) as u32;
+        let found = found.unwrap_or_else(|| self.by_name.search(&self.sorted, name_hash(), order));
         hint.set(found.unwrap_or_else(|place| place));
         found
     }

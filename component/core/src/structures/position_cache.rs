@@ -1,4 +1,4 @@
-//! Remembers where searches of a sorted sequence have ended, by the name that they looked for.
+//! Remembers where searches of a sorted sequence have ended, by a hash of what they looked for.
 //!
 //! Each step of a binary search over names misses the CPU's caches. A remembered position is only a
 //! hint, so a stale or colliding one costs a few comparisons and changes no result.
@@ -32,17 +32,16 @@ impl PositionCache {
         }
     }
 
-    /// Works like [`Blocks::search`], but first looks where the last search for `name` ended.
+    /// Works like [`Blocks::search`], but first looks where the last search with `hash` ended.
     pub fn search(
         &self,
         sorted: &Blocks<u32>,
-        name: &[u8],
+        hash: u32,
         order: impl Fn(&u32) -> Ordering,
     ) -> Result<BlockPosition, BlockPosition> {
         if self.slots.is_empty() {
             return sorted.search(order);
         }
-        let hash = crate::ids::digest::hash([name]) as u32;
         let slot = &self.slots[hash as usize % self.slots.len()];
         let known = Some(slot.get()).filter(|it| it.hash == hash);
         let found = known.and_then(|it| sorted.search_beside(it.position, &order));
@@ -62,7 +61,7 @@ mod tests {
         for step in 0..20_000_u32 {
             let target = step.wrapping_mul(2_654_435_761) % 3_001;
             let order = |element: &u32| element.cmp(&target);
-            let found = cache.search(&sorted, &(target / 2).to_le_bytes(), order);
+            let found = cache.search(&sorted, target / 2, order);
             let element_at = |place| sorted.get(place);
             assert_eq!(
                 found.map(element_at).map_err(element_at),
