@@ -14,10 +14,8 @@ import { timing } from "./time.js";
  */
 
 const CALLS_MAX = 128;
-/** With this many groups in flight, the client, the replica and the broker all have work. */
-const PIPELINE_DEPTH = 3;
-/** The size of the groups that fill that pipeline. */
-const FIRST_CALLS_MAX = 22;
+/** An idle client sends this many at once, so that the server works while it prepares the rest. */
+const FIRST_CALLS_MAX = 32;
 /** The writes of a group must fit in one frame of the default size. */
 const GROUP_LENGTH_MAX = 24_000;
 const CALL_LENGTH_MAX = 8000;
@@ -74,7 +72,7 @@ export class Groups {
     return new Promise((resolve, reject) => {
       group.members.push({ call, preferences, cancellation, sendAlone, resolve, reject });
       group.size += lengthOf(call);
-      const callsMax = this.#inFlight < PIPELINE_DEPTH - 1 && !this.#isLocal ? FIRST_CALLS_MAX : CALLS_MAX;
+      const callsMax = this.#inFlight === 0 && !this.#isLocal ? FIRST_CALLS_MAX : CALLS_MAX;
       if (group.members.length >= callsMax || group.size > GROUP_LENGTH_MAX) this.#close(key);
     });
   }

@@ -4,7 +4,6 @@ pub mod blocks;
 pub mod bytes;
 pub mod codec;
 pub mod pages;
-pub mod position_cache;
 pub mod recent;
 pub mod rice;
 pub mod sketch;

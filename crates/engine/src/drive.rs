@@ -35,7 +35,6 @@ use dayfly_common::http::confirm::{ConfirmRules, Confirmation};
 use dayfly_common::short::{self, ShortSettings};
 use dayfly_common::watches::{PollQueue, is_poll};
 use dayfly_driver::{Driver, Policy, SETTLE_MAX, SLEEP_MAX, Task};
-use futures_util::FutureExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
@@ -123,12 +122,6 @@ impl LoopCommand {
         matches!(self, Self::Invoke { request, .. } | Self::Watch { request, .. } if is_poll(&request.path))
     }
 
-    /// Returns whether this is a group with enough writes for a separate frame.
-    fn is_full_batch(&self) -> bool {
-        let Self::Invoke { request, .. } = self else { return false };
-        request.body.len() >= FULL_GROUP_BYTES && request.path == "/v1/group/writes"
-    }
-
     /// Returns whether this is a request whose client has disconnected.
     fn is_abandoned(&self) -> bool {
         match self {
@@ -141,8 +134,6 @@ impl LoopCommand {
 
 /// Maximum number of commands handled before the broker is polled again.
 const COMMANDS_PER_TURN: usize = 32;
-/// The size of a group of about a dozen writes, which take longer to apply than to confirm.
-const FULL_GROUP_BYTES: usize = 2_048;
 
 /// The reason for exiting the event loop. A broken connection is not one, since the loop
 /// reconnects.
@@ -336,11 +327,9 @@ impl EventLoop {
             self.component.connection.check_for_stall(&mut self.component.driver).await;
             match turn {
                 LoopEvent::LoopCommand(Some(command)) => {
-                    let has_full_batch = self.accept_commands(command).await?;
+                    self.accept_command(command).await?;
+                    self.handle_queued_commands().await?;
                     self.run_tasks().await?;
-                    if has_full_batch {
-                        self.commit_full_batch().await?;
-                    }
                     if !self.commands.is_empty() {
                         // If HTTP I/O shares this thread, let it send responses and receive
                         // confirms before more requests are handled.
@@ -375,37 +364,15 @@ impl EventLoop {
         }
     }
 
-    /// Handles `first` and the commands that are already queued, up to a full batch, and returns
-    /// whether there was one. Under load, polling the broker and timers between commands would
-    /// cost more than serving them.
-    async fn accept_commands(&mut self, first: LoopCommand) -> Result<bool, LoopExit> {
-        let mut is_full = first.is_full_batch();
-        self.accept_command(first).await?;
+    /// Handles already queued commands in one batch. Under load, polling the broker and timers
+    /// between commands would cost more than serving them.
+    async fn handle_queued_commands(&mut self) -> Result<(), LoopExit> {
         for _ in 1..COMMANDS_PER_TURN {
-            if is_full || !self.component.driver.is_awake() || self.component.driver.is_waking() {
+            if !self.component.driver.is_awake() || self.component.driver.is_waking() {
                 break;
             }
             let Ok(command) = self.commands.try_recv() else { break };
-            is_full = command.is_full_batch();
             self.accept_command(command).await?;
-        }
-        Ok(is_full)
-    }
-
-    /// Publishes a full batch, and acknowledges the earlier ones that are confirmed. The broker and
-    /// the clients then work while the replica applies the next.
-    async fn commit_full_batch(&mut self) -> Result<(), LoopExit> {
-        let DrivenInstance { instance, driver, options, .. } = &mut self.component;
-        if !driver.is_awake() {
-            return Ok(());
-        }
-        if options.prompt && driver.is_linked() && driver.unanswered() > 0 {
-            instance.send_burst()?.into_iter().for_each(|effects| self.component.take(effects));
-            self.run_tasks().await?;
-        }
-        if let Some(event) = self.component.connection.next().now_or_never() {
-            self.component.connection.handle(&mut self.component.driver, event)?;
-            self.run_tasks().await?;
         }
         Ok(())
     }

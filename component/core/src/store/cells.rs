@@ -4,11 +4,9 @@ use std::cmp::Ordering;
 use std::ops::{Index, IndexMut};
 use std::rc::Rc;
 
-use crate::ids::digest;
 use crate::structures::blocks::{BlockPosition, Blocks};
 use crate::structures::bytes::compare;
 use crate::structures::pages::Pages;
-use crate::structures::position_cache::PositionCache;
 use crate::values::cell::Cell;
 
 /// Estimated size of a cell and its index slot in WebAssembly, without its name and path.
@@ -102,15 +100,12 @@ pub(super) struct CellTable {
     /// Where the last searches for an ordinary and for a reserved name ended. A request looks up
     /// the cells of its key many times, and only the first search has to compare many names.
     hints: [std::cell::Cell<BlockPosition>; 2],
-    /// Where searches for other names have ended.
-    by_name: PositionCache,
     bytes: usize,
 }
 
 impl Default for CellTable {
     fn default() -> Self {
-        let (hints, by_name) = Default::default();
-        Self { states: Pages::small(), free: Vec::new(), sorted: Blocks::new(), hints, by_name, bytes: 0 }
+        Self { states: Pages::small(), free: Vec::new(), sorted: Blocks::new(), hints: Default::default(), bytes: 0 }
     }
 }
 
@@ -164,7 +159,6 @@ impl CellTable {
             None => self.states.push(state),
         };
         self.sorted.insert_at(place, number);
-        self.by_name.grow_for(self.states.len());
         number
     }
 
@@ -190,12 +184,7 @@ impl CellTable {
             compare(other.name.as_bytes(), cell.name.as_bytes())
                 .then_with(|| other.within_key().cmp(&cell.within_key()))
         };
-        let hint = &self.hints[usize::from(cell.name.starts_with('\0'))];
-        let found = self.sorted.search_beside(hint.get(), order);
-        let name_hash = || digest::hash([cell.name.as_bytes()]) as u32;
-        let found = found.unwrap_or_else(|| self.by_name.search(&self.sorted, name_hash(), order));
-        hint.set(found.unwrap_or_else(|place| place));
-        found
+        self.sorted.search_from(&self.hints[usize::from(cell.name.starts_with('\0'))], order)
     }
 
     /// Asserts the order of the index and the size estimate.

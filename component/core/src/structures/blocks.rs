@@ -181,7 +181,7 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
 
     /// Works like `search`, but returns `None` unless the result lies within a few elements of
     /// `hint`, which may be a stale position.
-    pub fn search_beside(
+    fn search_beside(
         &self,
         hint: BlockPosition,
         mut order: impl FnMut(&T) -> Ordering,
