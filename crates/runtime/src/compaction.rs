@@ -104,7 +104,7 @@ impl HostRuntime {
             }
             CompactionJobResult::Started(StepStart::Busy) => {
                 progress.abandon();
-                let wait_ms = BUSY_MS * (2 + self.storage.siblings.writing_count() as u64);
+                let wait_ms = BUSY_MS * (2 + u64::from(self.storage.siblings.writing().count));
                 progress.next_at = Some(steady() + Duration::from_millis(wait_ms + random() % wait_ms));
             }
             CompactionJobResult::Started(StepStart::Idle) => progress.abandon(),

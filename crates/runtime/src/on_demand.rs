@@ -52,7 +52,9 @@ impl HostRuntime {
     /// Restarts the idle timer, because a request has finished.
     pub(crate) fn note_activity(&mut self) {
         if let Some(idle_ms) = self.settings.values.number_given(&table::IDLE_MS) {
-            let idle_at = steady() + Duration::from_millis(idle_ms);
+            // Requests that arrive during a standby reach the instance only afterwards.
+            let standby = self.storage.siblings.turns.standby_left(steady()).map(|left| left + WORK_CHECK);
+            let idle_at = steady() + Duration::from_millis(idle_ms).max(standby.unwrap_or_default());
             self.lifecycle.idle = Some((idle_at, idle_at + WORK_MAX));
         }
     }

@@ -294,12 +294,12 @@ impl HostRuntime {
 
     pub(crate) fn remove_request(&mut self, id: u32) -> Option<OpenRequest> {
         self.stop_waiting(id);
-        self.note_activity();
-        let removed = self.requests.open.remove(&id)?;
-        if self.storage.is_shared && self.requests.open.is_empty() {
+        let removed = self.requests.open.remove(&id);
+        if removed.is_some() && self.storage.is_shared && self.requests.open.is_empty() {
             self.storage.siblings.end_turn();
         }
-        Some(removed)
+        self.note_activity();
+        removed
     }
 
     /// Finishes all requests, because the replica has stopped or could not start.

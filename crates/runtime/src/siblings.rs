@@ -4,6 +4,7 @@
 //! delta. A receiver that has found one such delta in its own store knows that the sender is a
 //! sibling, and omits the sender's stamped frames from its journal.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use dayfly_common::storage::DeltaStamp;
@@ -35,8 +36,16 @@ impl HostRuntime {
         storage.wants_delta = true;
     }
 
-    /// Handles a frame that its sender stored before the delta with this stamp, or in it.
-    pub(crate) fn note_stored_frame(&mut self, stamp: DeltaStamp, body: &[u8]) {
+    /// Reports the address from which the instance reaches the broker.
+    pub fn note_local_address(&mut self, address: IpAddr) {
+        self.storage.siblings.local_address = address.to_string();
+    }
+
+    /// Handles a frame with the label `STAMP@ADDRESS`. Its sender stored it in the delta with that
+    /// stamp, or in an earlier one.
+    pub(crate) fn note_stored_frame(&mut self, label: &str, body: &[u8]) {
+        let (stamp, address) = label.split_once('@').unwrap_or((label, ""));
+        let stamp = DeltaStamp(stamp.to_owned());
         let Some(checkpoints) = self.storage.checkpoints.clone().filter(|_| self.storage.is_shared) else { return };
         let siblings = &mut self.storage.siblings;
         let instance = stamp.instance().to_owned();
@@ -49,9 +58,10 @@ impl HostRuntime {
         if siblings.instances.len() >= INSTANCES_MAX {
             siblings.instances.clear();
         }
+        let is_local = address == siblings.local_address;
         match siblings.instances.entry(instance.clone()).or_insert(Kinship::Unproven(0)) {
-            Kinship::Sibling(seen_at) => {
-                *seen_at = steady();
+            known @ Kinship::Sibling { .. } => {
+                *known = Kinship::Sibling { seen_at: steady(), is_local };
                 shared_store::note_frame(body);
             }
             Kinship::Unproven(LOOKUPS_MAX..) => {}
@@ -69,7 +79,7 @@ impl HostRuntime {
     /// created. With one from a complete replica, the store and the inbox have all that a bootstrap
     /// could fetch.
     pub(crate) fn note_running_siblings(&mut self, stamps: &[DeltaStamp]) {
-        let siblings = stamps.iter().map(|stamp| (stamp.instance().to_owned(), Kinship::Sibling(steady())));
+        let siblings = stamps.iter().map(|stamp| (stamp.instance().to_owned(), Kinship::found()));
         self.storage.siblings.instances.extend(siblings);
         if stamps.iter().any(DeltaStamp::is_from_complete_replica) {
             self.take(shared_store::finish_bootstrap());
@@ -90,7 +100,7 @@ impl HostRuntime {
     pub(crate) fn advance_siblings(&mut self) -> bool {
         let siblings = &mut self.storage.siblings;
         for lookup in siblings.lookups.iter_mut().filter_map(poll_job).filter(|lookup| lookup.is_found) {
-            siblings.instances.insert(lookup.instance, Kinship::Sibling(steady()));
+            siblings.instances.insert(lookup.instance, Kinship::found());
             shared_store::note_frame(&lookup.body);
         }
         siblings.lookups.retain(Option::is_some);
@@ -102,8 +112,13 @@ impl HostRuntime {
                 break;
             }
             let siblings = &mut self.storage.siblings;
-            let stamp = siblings.last_stamp.as_ref().filter(|_| is_stored).map(|stamp| &*stamp.0);
-            siblings.held_frames.pop_front().into_iter().for_each(|held| self.link.publish(held.frame, stamp));
+            let stamp = siblings.last_stamp.as_ref().filter(|_| is_stored);
+            let label = stamp.map(|DeltaStamp(stamp)| format!("{stamp}@{}", siblings.local_address));
+            siblings
+                .held_frames
+                .pop_front()
+                .into_iter()
+                .for_each(|held| self.link.publish(held.frame, label.as_deref()));
             has_published = true;
         }
         has_published

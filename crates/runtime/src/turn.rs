@@ -6,7 +6,6 @@ use dayfly_amqp::session::SessionEvent;
 use dayfly_common::Rng;
 use dayfly_common::driving::report_unsent;
 use dayfly_common::settings::table;
-use dayfly_common::storage::DeltaStamp;
 use dayfly_driver::{BrokerOutcome, SLEEP_MAX, Task};
 
 use crate::clock::{millis, now, random, steady, steady_ms};
@@ -183,7 +182,7 @@ impl HostRuntime {
                 SessionEvent::Servers(count) => self.note_servers(count),
                 SessionEvent::Settled(outcomes) => self.driver.settled(outcomes, now),
                 SessionEvent::Delivered(it) => {
-                    it.stored_with.into_iter().for_each(|stamp| self.note_stored_frame(DeltaStamp(stamp), &it.body));
+                    it.stored_with.into_iter().for_each(|label| self.note_stored_frame(&label, &it.body));
                     self.driver.delivered(it.source, it.tag, it.body, now);
                 }
                 SessionEvent::LogBatch(bodies, cursor) => self.driver.log_at(bodies, false, cursor),

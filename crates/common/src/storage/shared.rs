@@ -24,6 +24,8 @@ pub(super) const MERGEABLE_BYTES: usize = 64 << 10;
 const MERGE_BYTES_MAX: usize = 256 << 10;
 /// Less outdated data than this starts no pass, unless it is in many values.
 const WASTE_MIN: usize = 16 << 10;
+/// Less outdated data than this is not worth reading the deltas of siblings.
+const UNREAD_WASTE_MIN: usize = 256 << 10;
 /// With this many unmerged deltas, loading takes longer than the merges would.
 const OVERDUE_DELTAS: usize = 2_048;
 
@@ -51,7 +53,7 @@ pub enum StepStart {
     Idle,
     /// Another instance is taking a step.
     Busy,
-    /// Another instance has rewritten the state. Call [`KeyValueCheckpoints::load_new`] first.
+    /// A pass needs what other instances have stored. Call [`KeyValueCheckpoints::load_new`] first.
     Behind,
     /// Pass this to [`KeyValueCheckpoints::build_step`].
     Locked(LockedStep),
@@ -217,6 +219,20 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         self.replaces_all.get() || (is_worthwhile && waste > self.base_bytes.get() / 2)
     }
 
+    /// Returns whether the deltas of siblings may make a pass due. Otherwise each running instance
+    /// would add its own share of outdated data, all of which a new one must load.
+    fn may_be_due_with_unread(&self, listed: &BTreeSet<String>) -> bool {
+        let unread = || listed.iter().filter(|key| !self.has_read(key)).filter_map(|key| self.keys.kind(key));
+        let (known, count) = (self.known.borrow(), unread().filter(|kind| *kind == KeyKind::Delta).count());
+        // A listing has no sizes, so assume those of the known deltas.
+        let sizes: Vec<usize> = known.values().filter(|it| it.writers.is_none()).map(|it| it.bytes).collect();
+        let unread_bytes = (sizes.iter().sum::<usize>() / sizes.len().max(1)).saturating_mul(count);
+        let waste = unread_bytes.saturating_add(self.known_bytes() - self.known_base_bytes());
+        count >= WRITES_MAX
+            && waste > UNREAD_WASTE_MIN.max(self.base_bytes.get() / 2)
+            && !unread().any(|kind| matches!(kind, KeyKind::Plan { .. }))
+    }
+
     fn known_plan(&self) -> Option<String> {
         // A replica that rejected a planned value would leave its data out of the pass.
         let can_continue = |plan: &KnownValue| !plan.planned.iter().any(|key| self.preserved.borrow().contains(key));
@@ -254,7 +270,11 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
             return Ok(merge.filter(|_| is_crowded).unwrap_or_else(|| self.next_of_pass(pass, listed)));
         }
         if !self.is_pass_due() {
-            return merge.ok_or(StepStart::Idle);
+            return if self.may_be_due_with_unread(listed) {
+                Err(StepStart::Behind)
+            } else {
+                merge.ok_or(StepStart::Idle)
+            };
         }
         let is_of_pass =
             |key: &String| matches!(self.keys.kind(key), Some(KeyKind::Step { .. } | KeyKind::Plan { .. }));

@@ -238,3 +238,22 @@ fn reread_skips_the_values_whose_frames_have_arrived() {
     replica.merge_loaded(&block_on(reader.load_missed(&received)).unwrap());
     assert_eq!(Vec::from_iter(replica.dots.into_keys()), [(1, 3), (2, 1)]);
 }
+
+#[test]
+fn outdated_data_does_not_grow_with_the_number_of_running_instances() {
+    let store = working_store();
+    store_base(&store, 100_000, 50_000);
+    let stored_bytes = || store.values.borrow().values().map(Vec::len).sum::<usize>();
+    let base_bytes = stored_bytes();
+    let start = |number| block_on(start(&store, &format!("i{number}"), 50_000)).unwrap();
+    let mut instances = Vec::from_iter((0..8).map(start));
+    for round in 0..200 {
+        for (checkpoints, replica) in &mut instances {
+            let write: Dots = (1..=200).map(|seq| ((0, round * 200 + seq), false)).collect();
+            join(&mut replica.dots, &write);
+            block_on(checkpoints.store_delta(delta(&write), true)).unwrap();
+            while block_on(step(checkpoints, replica, 0)).unwrap() {}
+        }
+        assert!(stored_bytes() < 5 * base_bytes / 2, "{} bytes for {base_bytes} in round {round}", stored_bytes());
+    }
+}

@@ -8,18 +8,30 @@ use dayfly_common::storage::{DeltaStamp, ReceivedStamps};
 use crate::clock::steady;
 use crate::replica::types::Frame;
 use crate::state::storage::Job;
-use crate::state::turns::WriteTurns;
+use crate::state::turns::{WriteTurns, WritingSiblings};
 
-/// How long a sibling counts as writing after its latest frame. It must outlast a standby.
+/// How long a sibling counts as writing after its latest frame. It outlasts an ordinary standby.
 const WRITING_FOR: Duration = Duration::from_secs(1);
 
 /// Whether another instance uses this instance's store.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kinship {
-    /// It does, and was last seen writing at this time.
-    Sibling(Duration),
+    /// It does.
+    Sibling {
+        /// When it was last seen writing.
+        seen_at: Duration,
+        /// Whether it has the same address, and so can take this instance's requests.
+        is_local: bool,
+    },
     /// This many lookups have not found a delta that it announced.
     Unproven(u8),
+}
+
+impl Kinship {
+    /// Describes an instance whose delta is in the store. Its next frame will show its address.
+    pub fn found() -> Self {
+        Self::Sibling { seen_at: steady(), is_local: false }
+    }
 }
 
 /// The result of looking for a delta of the instance with this id.
@@ -51,17 +63,26 @@ pub struct Siblings {
     /// Whether a new instance has yet to look for deltas that were stored while it loaded.
     pub is_catching_up: bool,
     pub turns: WriteTurns,
+    /// The address from which this instance reaches the broker.
+    pub local_address: String,
 }
 
 impl Siblings {
-    /// Returns how many siblings compete for the store.
-    pub fn writing_count(&self) -> usize {
-        let now = steady();
-        self.instances.values().filter(|it| matches!(it, Kinship::Sibling(at) if now < *at + WRITING_FOR)).count()
+    /// Returns the local siblings that compete for requests and the store.
+    pub fn writing(&self) -> WritingSiblings {
+        let (now, own) = (steady(), self.last_stamp.as_ref().map_or("", DeltaStamp::instance));
+        let mut writing = WritingSiblings::default();
+        for (id, kinship) in &self.instances {
+            if matches!(kinship, Kinship::Sibling { seen_at, is_local: true } if now < *seen_at + WRITING_FOR) {
+                writing.count += 1;
+                writing.with_lower_id += u32::from(id.as_str() < own);
+            }
+        }
+        writing
     }
 
     pub fn end_turn(&mut self) {
-        self.turns.end(self.writing_count(), steady());
+        self.turns.end(self.writing(), steady());
     }
 
     pub fn due(&self) -> Option<Duration> {

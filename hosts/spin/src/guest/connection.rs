@@ -1,6 +1,7 @@
 //! The socket to the broker, with optional TLS.
 
 use std::mem::take;
+use std::net::IpAddr;
 
 use dayfly_amqp::Refusal;
 use dayfly_runtime::bindings::exports::dayfly::host::broker::{BrokerCommand, BrokerEvent, Endpoint, SocketFailure};
@@ -19,6 +20,13 @@ const READ_BYTES: usize = 64 << 10;
 
 /// The result of an operation on the socket with this number.
 pub struct SocketEvent(u64, Progress);
+
+impl SocketEvent {
+    /// Returns the local address of a socket that has just connected.
+    pub fn local_address(&self) -> Option<IpAddr> {
+        if let Progress::Connected(reader, _) = &self.1 { reader.local_address() } else { None }
+    }
+}
 
 enum Progress {
     Connected(SocketReader, StreamWriter<u8>),

@@ -155,10 +155,13 @@ impl EventLoop {
             }
             Event::Fetched(id, Ok((status, headers, body))) => runtime.complete_fetch(id, status, &headers, body),
             Event::Fetched(id, Err(reason)) => runtime.complete(id, Outcome::Failed(reason)),
-            Event::Socket(event) => match self.connection.handle(event) {
-                Ok(event) => runtime.report(event.into_iter().collect()),
-                Err(reason) => runtime.fail_connection(reason),
-            },
+            Event::Socket(event) => {
+                event.local_address().into_iter().for_each(|address| runtime.note_local_address(address));
+                match self.connection.handle(event) {
+                    Ok(event) => runtime.report(event.into_iter().collect()),
+                    Err(reason) => runtime.fail_connection(reason),
+                }
+            }
             Event::Logged => {}
             Event::Quiet => {
                 self.awaits_quiet = false;

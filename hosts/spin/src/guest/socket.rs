@@ -15,7 +15,16 @@ pub struct SocketReader {
     pub has_ended: bool,
     _ended: FutureReader<Result<(), ErrorCode>>,
     _sent: FutureReader<Result<(), ErrorCode>>,
-    _socket: TcpSocket,
+    socket: TcpSocket,
+}
+
+impl SocketReader {
+    pub fn local_address(&self) -> Option<IpAddr> {
+        Some(match self.socket.get_local_address().ok()? {
+            IpSocketAddress::Ipv4(it) => <[u8; 4]>::from(it.address).into(),
+            IpSocketAddress::Ipv6(it) => <[u16; 8]>::from(it.address).into(),
+        })
+    }
 }
 
 /// Connects to `address`, and returns the two halves of the connection.
@@ -43,7 +52,7 @@ pub async fn connect(address: SocketAddr) -> Result<(SocketReader, StreamWriter<
     let (writer, outgoing) = wit_stream::new();
     let sent = socket.send(outgoing);
     let (bytes, ended) = socket.receive();
-    Ok((SocketReader { bytes, has_ended: false, _ended: ended, _sent: sent, _socket: socket }, writer))
+    Ok((SocketReader { bytes, has_ended: false, _ended: ended, _sent: sent, socket }, writer))
 }
 
 fn keep_alive(socket: &TcpSocket) -> Result<(), ErrorCode> {
