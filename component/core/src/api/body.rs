@@ -77,6 +77,11 @@ pub fn keys(request: &Request) -> Result<Vec<(String, DataType)>, RequestError> 
 
 /// Checks the body's size, content type, encoding and JSON syntax, and returns it as raw JSON.
 pub fn validated_json(request: &Request) -> Result<&RawValue, RequestError> {
+    json::check(text(request)?)
+}
+
+/// Checks the body's size, content type and encoding, and returns its text.
+pub fn text(request: &Request) -> Result<&str, RequestError> {
     if request.body.len() > BODY_MAX_BYTES {
         return Err(RequestError::BodyTooLarge);
     }
@@ -87,7 +92,7 @@ pub fn validated_json(request: &Request) -> Result<&RawValue, RequestError> {
         [0x1f, 0x8b, ..] => Err("the data is compressed; send it uncompressed".to_owned()),
         body => str::from_utf8(body).map_err(|error| format!("invalid UTF-8 after {} bytes", error.valid_up_to())),
     };
-    json::check(text.map_err(|what| RequestError::BadJson(format!("the body is not JSON: {what}")))?)
+    text.map_err(|what| RequestError::BadJson(format!("the body is not JSON: {what}")))
 }
 
 fn keyed_operation(item: &RawValue) -> Result<(String, DataType, Operation), RequestError> {

@@ -15,7 +15,6 @@ use super::{ApiCall, ApiResponse, CallKind, body, header};
 use crate::error::{RequestError, quoted};
 use crate::http::Request;
 use crate::types::operation::Operation;
-use crate::values::json;
 
 pub const READS_PATH: &str = "/v1/group/reads";
 pub const WRITES_PATH: &str = "/v1/group/writes";
@@ -63,7 +62,10 @@ impl Group {
         if let Some(name) = header::find_any(&request.headers, &CALL_HEADERS[..3]) {
             return Err(RequestError::BadRequest(format!("the header {name} belongs to a call, not to its group")));
         }
-        let calls = json::elements(body::validated_json(request)?).ok_or_else(|| malformed("it is no array"))?;
+        let calls = match serde_json::from_str::<Vec<&RawValue>>(body::text(request)?) {
+            Ok(calls) => calls,
+            Err(_) => return Err(body::validated_json(request).err().unwrap_or_else(|| malformed("it is no array"))),
+        };
         if !(1..=CALLS_MAX).contains(&calls.len()) {
             return Err(malformed(&format!("it has {}", calls.len())));
         }

@@ -65,17 +65,20 @@ impl Corrections {
             self.due = Some(turn.now);
         }
         let items = node.store.take_changed_items();
-        for key in &items {
-            if let Some(uncovered) = Uncovered::find(&node.store, key) {
-                node.store.note_uncovered(key, true);
+        // All checks of one item run together, because only the first has to search for its cells.
+        for key in items {
+            node.store.check_for_ended_ttl(&key);
+            if let Some(uncovered) = Uncovered::find(&node.store, &key) {
+                node.store.note_uncovered(&key, true);
                 self.uncovered.insert(key.clone(), uncovered);
                 self.due = Some(turn.now);
             }
+            self.note_if_orphaned(node, key);
         }
         node.store.review_expiring_keys();
-        // A bootstrap does not show whether the values were deleted or have expired.
-        let changed = items.into_iter().chain(node.store.take_maybe_orphaned_keys());
-        self.orphaned.extend(changed.filter(|it| node.repair.is_complete() && !node.store.orphaned_ttl(it).is_empty()));
+        for key in node.store.take_maybe_orphaned_keys() {
+            self.note_if_orphaned(node, key);
+        }
         self.ended_ttls.extend(node.store.take_ended_ttls(node.is_consistent()));
         if node.store.has_uncovered_keys() || !self.ended_ttls.is_empty() || !self.orphaned.is_empty() {
             self.due = Some(turn.now);
@@ -87,6 +90,13 @@ impl Corrections {
         }
         if self.due.is_none() && (idempotency.has_duplicates() || !self.totals.is_empty()) {
             self.due = Some(turn.now.plus_ms(WAIT_MS + (turn.chance)() % WAIT_MS));
+        }
+    }
+
+    fn note_if_orphaned(&mut self, node: &Node, item: ItemKey) {
+        // A bootstrap does not show whether the values were deleted or have expired.
+        if node.repair.is_complete() && !node.store.orphaned_ttl(&item).is_empty() {
+            self.orphaned.insert(item);
         }
     }
 

@@ -188,7 +188,7 @@ impl Store {
     }
 
     /// Schedules a check of an item or a whole key whose values or TTL metadata have changed.
-    pub(super) fn check_for_ended_ttl(&mut self, item @ (cell, element): &ItemKey) {
+    pub fn check_for_ended_ttl(&mut self, item @ (cell, element): &ItemKey) {
         let (scope, TtlMetadata { expiry_entries, covers }) =
             (scope_of(cell, element), self.ttl_metadata(cell, element));
         let is_contested = expiry_entries.windows(2).any(|pair| pair[0].span.born != pair[1].span.born)

@@ -291,11 +291,10 @@ impl Store {
         (Cell { leaf, ..self.cell_of(expiry_entry).clone() }, element.to_vec())
     }
 
-    /// Returns the items with a TTL that have changed since the last call.
+    /// Returns the items with a TTL that have changed since the last call. Pass each to
+    /// [`Self::check_for_ended_ttl`].
     pub fn take_changed_items(&mut self) -> BTreeSet<ItemKey> {
-        let changed = std::mem::take(&mut self.deadlines.changed);
-        changed.iter().for_each(|item| self.check_for_ended_ttl(item));
-        changed
+        std::mem::take(&mut self.deadlines.changed)
     }
 
     /// Marks an item as changed after its cell gained or lost an entry. Only called while some item

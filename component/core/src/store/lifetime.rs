@@ -268,6 +268,11 @@ impl Store {
         TtlItem { store: self, cell, element, lifetimes, void, expired_key, covers, covered }
     }
 
+    /// Returns false if no item in `cell` can have both an expiry entry and other TTL metadata.
+    pub(super) fn has_several_metadata_entries(&self, cell: &Cell) -> bool {
+        self.find(&cell.expiry()).is_some_and(|found| self.entry_count_of(found) > 1)
+    }
+
     pub(super) fn ttl_metadata(&self, cell: &Cell, element: &[u8]) -> TtlMetadata {
         let (mut expiry_entries, mut covers, target) = (Vec::new(), Vec::new(), target(cell.leaf, element));
         for entry in self.find(&cell.expiry()).into_iter().flat_map(|found| self.entries_of_element(found, &target)) {

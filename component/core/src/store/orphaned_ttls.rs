@@ -19,6 +19,9 @@ fn listed_by_clients<'m>(metadata: &'m TtlMetadata, lifetime: &'m Lifetime) -> i
 impl Store {
     /// Returns the dots of the expiry entries of an item or a whole key, if its TTL is orphaned.
     pub fn orphaned_ttl(&self, (cell, element): &ItemKey) -> Vec<Dot> {
+        if !self.has_several_metadata_entries(cell) {
+            return Vec::new();
+        }
         let metadata = self.ttl_metadata(cell, element);
         if !metadata.covers.iter().any(|(_, cover)| cover.is_weak) {
             return Vec::new();

@@ -478,11 +478,16 @@ impl Store {
 
     /// Returns the entry in `slot`, whether it is stored in the table or inline in its writer's
     /// record.
+    #[inline]
     pub(super) fn entry(&self, slot: u32) -> EntryView<'_> {
-        if slot & INLINE == 0 {
-            let Entry { payload, writer, cell, seq } = self.table.get(slot);
-            return EntryView { payload, writer: *writer, cell: *cell, seq: *seq };
+        if slot & INLINE != 0 {
+            return self.view_of_inline(slot);
         }
+        let Entry { payload, writer, cell, seq } = self.table.get(slot);
+        EntryView { payload, writer: *writer, cell: *cell, seq: *seq }
+    }
+
+    fn view_of_inline(&self, slot: u32) -> EntryView<'_> {
         let writer = slot & !INLINE;
         let (cell, seq, payload) =
             self.writers.get(writer).inline_entry().expect("a slot flagged as inline has an inline entry");

@@ -28,6 +28,26 @@ impl<K: Ord, V> Recent<K, V> {
     /// Inserts the value that `update` computes from the previous value for `key`, if any.
     pub fn replace_with(&mut self, key: K, weight: u64, update: impl FnOnce(Option<V>) -> V) {
         let value = update(self.remove(&key).map(|(_, value)| value));
+        self.push(key, value, weight);
+    }
+
+    /// Changes the value for `key`, which starts as the default, and counts it as recent. It keeps
+    /// the weight that it has.
+    pub fn update(&mut self, key: K, weight: u64, change: impl FnOnce(&mut V))
+    where
+        V: Default,
+    {
+        match self.latest.get_mut(&key) {
+            Some((value, _)) => change(value),
+            None => {
+                let mut value = self.earlier.remove(&key).map(|(value, _)| value).unwrap_or_default();
+                change(&mut value);
+                self.push(key, value, weight);
+            }
+        }
+    }
+
+    fn push(&mut self, key: K, value: V, weight: u64) {
         if self.weight >= self.half {
             (self.earlier, self.weight) = (std::mem::take(&mut self.latest), 0);
         }

@@ -104,7 +104,11 @@ pub fn item_deadline(store: &Store, cell: &Cell, element: &[u8]) -> Option<Times
     if !has_expiry_entries(store, cell) {
         return None;
     }
-    let expiry = current_expiry(store, &store.item(cell, element), cell)?;
+    deadline_of(store, &store.item(cell, element), (cell, element))
+}
+
+fn deadline_of(store: &Store, item: &TtlItem<'_>, (cell, element): (&Cell, &[u8])) -> Option<Timestamp> {
+    let expiry = current_expiry(store, item, cell)?;
     (!expiry.is_lifted && has_value(store, cell, element)).then_some(expiry.at)
 }
 
@@ -152,11 +156,6 @@ pub(super) fn unbounded(stamp: Stamp) -> Expiry {
     Expiry { stamp: Stamp(0), ..TtlSpec::Never.expiry(stamp) }
 }
 
-/// Returns `ttl`, unless it has `ttl_if_none` and the item already has a TTL.
-pub(super) fn applicable(store: &Store, cell: &Cell, element: &[u8], ttl: Option<TtlSpec>) -> Option<TtlSpec> {
-    ttl.filter(|ttl| !ttl.is_if_none() || item_deadline(store, cell, element).is_none())
-}
-
 /// Returns the period, from first write to deadline, that determines when an item expires. For a
 /// write-once register, this is the period in which the winning value was written.
 fn governing_lifetime<'i>(store: &Store, item: &'i TtlItem<'_>, cell: &Cell) -> Option<&'i Lifetime> {
@@ -168,16 +167,17 @@ fn governing_lifetime<'i>(store: &Store, item: &'i TtlItem<'_>, cell: &Cell) -> 
 
 /// Writes to an item that has or is being given a TTL, and updates the entry that holds its
 /// deadline. `apply` must write the value to the cell passed to it, because a counter moves to a
-/// new cell each time it restarts after expiring.
+/// new cell each time it restarts after expiring. It is also told whether `ttl` takes effect.
 pub fn write_item(
     write: &mut Write<'_>,
     (cell, element): (&Cell, &[u8]),
     ttl: Option<TtlSpec>,
     stamp: Stamp,
-    apply: impl FnOnce(&mut Write<'_>, &Cell) -> Result<(), RequestError>,
+    apply: impl FnOnce(&mut Write<'_>, &Cell, bool) -> Result<(), RequestError>,
 ) -> Result<(), RequestError> {
     let store = write.store();
     let (item, now) = (store.item(cell, element), store.now());
+    let ttl = ttl.filter(|ttl| !ttl.is_if_none() || deadline_of(store, &item, (cell, element)).is_none());
     let has_spans = store.ttl_format == TtlFormat::Generations || item.has_spans();
     let current = item.current().map(|lifetime| (lifetime.span, lifetime.expiry));
     let span = span_of_write(store, (cell, element), item.current());
@@ -207,7 +207,7 @@ pub fn write_item(
         write.note_replaced_ttl(replaced.stamp);
     }
     write.drop_entries(superseded);
-    apply(write, &cell.in_generation(generation))?;
+    apply(write, &cell.in_generation(generation), ttl.is_some())?;
     match expiry {
         _ if ttl.is_none() && write.created_dots() == made => Ok(()),
         Some(expiry) => {
@@ -306,12 +306,16 @@ fn write_expiry_entry(
         return Err(RequestError::NotYet);
     }
     replaced.extend(item.obsolete_covers());
-    write.drop_entries(replaced);
     let payload = match span {
         Some(span) => expiry.payload_with(span, cell.leaf, element),
         None => expiry.payload(cell.leaf, element),
     };
-    write.put(&cell.expiry(), &payload)?;
+    if let [former] = replaced[..] {
+        write.replace_entry(former, &cell.expiry(), &payload)?;
+    } else {
+        write.drop_entries(replaced);
+        write.put(&cell.expiry(), &payload)?;
+    }
     let dots = write.store().item(cell, element).uncovered();
     match span {
         Some(span) => {

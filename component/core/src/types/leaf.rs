@@ -38,18 +38,14 @@ pub fn apply(
                 write.skip(cell, element.as_bytes());
                 return Ok(());
             }
-            let ttl = expiry::applicable(write.store(), cell, element.as_bytes(), ttl);
-            expiry::write_item(write, (cell, element.as_bytes()), ttl, stamp, |write, cell| match is_add {
-                true => set::add(write, cell, one, ttl.is_some()),
+            expiry::write_item(write, (cell, element.as_bytes()), ttl, stamp, |write, cell, renews| match is_add {
+                true => set::add(write, cell, one, renews),
                 false => set::remove(write, cell, one),
             })
         }),
-        _ => {
-            let ttl = expiry::applicable(write.store(), cell, &[], ttl);
-            expiry::write_item(write, (cell, &[]), ttl, stamp, |write, cell| {
-                apply_plain(write, cell, operation, ttl.is_some(), stamp)
-            })
-        }
+        _ => expiry::write_item(write, (cell, &[]), ttl, stamp, |write, cell, renews| {
+            apply_plain(write, cell, operation, renews, stamp)
+        }),
     }
 }
 

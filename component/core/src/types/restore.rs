@@ -153,6 +153,6 @@ fn write_item(
 ) -> Result<(), RequestError> {
     match piece.expires_at.map(TtlSpec::At) {
         None if !expiry::has_expiry_entries(write.store(), &piece.cell) => apply(write, &piece.cell),
-        ttl => expiry::write_item(write, (&piece.cell, element), ttl, stamp, apply),
+        ttl => expiry::write_item(write, (&piece.cell, element), ttl, stamp, |write, cell, _| apply(write, cell)),
     }
 }

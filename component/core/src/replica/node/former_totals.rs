@@ -75,11 +75,7 @@ impl FormerTotals {
                 None => drop(self.totals.remove(&key)),
                 Some((seq, _)) if seq >= self.unsent => {}
                 Some(former) => {
-                    self.totals.replace_with(key, 1, |totals| {
-                        let mut totals = totals.unwrap_or_default();
-                        totals.push(former);
-                        totals
-                    });
+                    self.totals.update(key, 1, |totals| totals.push(former));
                     self.seqs.insert(former.0);
                     self.count += 1;
                 }
