@@ -34,10 +34,12 @@ function randomId() {
   return Array.from(words, (word) => word.toString(16).padStart(8, "0")).join("");
 }
 
-/**
- * Marks a retry, so that replicas keep its sequenced key for the full idempotency window instead of
- * a few minutes.
- */
+/** Marks a retry, so that a replica first looks for the earlier attempt, and keeps the key for longer. */
 export function markRetry(/** @type {Map<string, string>} */ headers) {
-  if (headers.get("idempotency-key")?.startsWith(SEQUENCED)) headers.set("dayfly-retry", "true");
+  headers.set("dayfly-retry", "true");
+}
+
+/** Returns whether a client generated `key`. A caller can have such a key only from an earlier error. */
+export function isSequenced(/** @type {unknown} */ key) {
+  return typeof key === "string" && key.startsWith(SEQUENCED);
 }

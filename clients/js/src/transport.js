@@ -3,7 +3,7 @@ import { DayflyError, isControlFlow } from "./error.js";
 import { Feeds } from "./feeds.js";
 import { checkFresh, FRESH_HEADER, freshHeader } from "./fresh.js";
 import { parse, stringify } from "./json.js";
-import { KeySource, markRetry } from "./keys.js";
+import { isSequenced, KeySource, markRetry } from "./keys.js";
 import { LOCAL } from "./local.js";
 import { sendWithRetries } from "./retries.js";
 import { ACCEPT_INCOMPLETE, OUTAGE, STORE_PERCENT, URGENT } from "./urgent.js";
@@ -133,7 +133,7 @@ export class Transport {
     }
     if (key ?? ownKey) headers.set("idempotency-key", key ?? ownKey);
     // The caller may be retrying a write with the key from an earlier error.
-    if (!ownKey) markRetry(headers);
+    if (isSequenced(key)) markRetry(headers);
     if (observed) headers.set("dayfly-observed", observed);
   }
 }

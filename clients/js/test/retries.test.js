@@ -65,6 +65,13 @@ test("a client id is used again only after a write that needed no retry", async 
   assert.deepEqual(attempts, ["0:1", "0:2", "0:2r", "1:1", "2:1", "0:2r"]);
 });
 
+test("only the retry of a caller's key is marked", async () => {
+  const { sent, counter } = scripted([LOST, ok()]);
+  await counter.increment(1, { idempotencyKey: "mine" });
+  const marks = sent.map((headers) => headers["dayfly-retry"]);
+  assert.deepEqual(marks, [undefined, "true"]);
+});
+
 test("a bootstrapping replica is skipped", async () => {
   const responses = () => [errorResponse(404, "no_such_key", { "dayfly-complete": "false" }), ok()];
   assert.equal(await scripted(responses()).counter.get(), 1);

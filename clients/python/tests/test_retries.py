@@ -62,6 +62,12 @@ def test_a_client_id_is_used_again_only_after_a_write_that_needed_no_retry() -> 
     assert script.sent("dayfly-retry") == [None, None, "true", None, "true"]
 
 
+def test_only_the_retry_of_a_callers_key_is_marked() -> None:
+    script = Script(Response(502), ok())
+    script.counter.increment(idempotency_key="mine")
+    assert script.sent("dayfly-retry") == [None, "true"]
+
+
 @pytest.mark.parametrize(
     "doubt", [error(503, "no_replica"), error(503, "unconfirmed"), Response(504), Response(200, json={})]
 )

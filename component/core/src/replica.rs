@@ -32,6 +32,7 @@ mod recycling;
 mod repair;
 mod requests;
 mod resend;
+mod retry_barrier;
 mod sealing;
 mod shared_store;
 mod shared_watch;
@@ -70,6 +71,7 @@ pub use node::bucket::LogEnd;
 use node::outage::Recovery;
 use repair::AntiEntropy;
 use resend::UnsentWrites;
+use retry_barrier::RetryBarrier;
 pub use sealing::KeyState;
 use sealing::Sealing;
 pub use shared_store::Scanned;
@@ -128,6 +130,7 @@ pub struct Replica {
     triggers: TriggerRunner,
     claims: LeaseClaims,
     fresh_reads: FreshReads,
+    retry_barrier: RetryBarrier,
     deletions: Deletions,
     watches: WatchRegistry,
     sealing: Sealing,
@@ -168,6 +171,7 @@ impl Replica {
             triggers: TriggerRunner::default(),
             claims: LeaseClaims::default(),
             fresh_reads: FreshReads::default(),
+            retry_barrier: RetryBarrier::default(),
             deletions: Deletions::default(),
             watches: WatchRegistry::default(),
             sealing: Sealing::default(),

@@ -103,10 +103,13 @@ pub fn admit<H: Host>(
         return if is_too_stale { Err(HostError::retryable("no_replica", TOO_STALE)) } else { Ok(rules.default) };
     }
     let confirmation = rules.for_write(headers)?;
-    if let Some(error) = rejection(driver, confirmation.broker, now) {
+    if let Some(error) = rejection(driver, confirmation.broker, &now) {
         return Err(error);
     }
-    driver.describe_broker(headers, confirmation.broker >= BrokerWait::Fully);
+    match confirmation.broker {
+        BrokerWait::Briefly | BrokerWait::AcceptingOutage => driver.describe_preferred_broker(headers, now()),
+        wait => driver.describe_broker(headers, wait >= BrokerWait::Fully),
+    }
     Ok(confirmation)
 }
 

@@ -2,6 +2,8 @@
 //! skew.
 
 use dayfly_core::cell::DataType;
+use dayfly_core::http::Request;
+use dayfly_simulation::client::get_request;
 use dayfly_simulation::cluster::SimCluster;
 use dayfly_simulation::node::SimNodeId;
 use dayfly_simulation::plan::SimPlan;
@@ -85,5 +87,23 @@ fn existing_members_report_a_clock_off_by_a_day() {
         let ahead_ms =
             off[0]["ahead_ms"].as_i64().unwrap_or_else(|| panic!("{wrong} ms off, but it is not reported: {off}"));
         assert!((ahead_ms - wrong).abs() < 1_000, "{ahead_ms}, not {wrong}");
+    }
+}
+
+#[test]
+fn ttl_from_a_fast_clock_lasts_as_long_as_requested() {
+    let mut cluster = cluster(SimPlan { folds: true, ..SimPlan::fault_free() });
+    let first = join(&mut cluster, "first", true);
+    join(&mut cluster, "second", false);
+    let fast = join_with_clock(&mut cluster, "fast", 600_000);
+    cluster.run_for(60_000).expect("a run");
+    let read = get_request("/v1/data/lwwregister/code");
+    let write = Request { method: "POST".into(), body: br#"{"set": 1, "expires_in": 2}"#.into(), ..read.clone() };
+    assert_eq!(cluster.query(fast, &write).expect("a call").status, 200);
+    for (ms, expected) in [(1_500, 200), (1_000, 404)] {
+        cluster.run_for(ms).expect("a run");
+        for id in [first, fast] {
+            assert_eq!(cluster.query(id, &read).expect("a call").status, expected);
+        }
     }
 }

@@ -84,7 +84,7 @@ class Requester:
         key = own.text if own else options.get("idempotency_key")
         if key is not None:
             request.headers[_KEY] = key
-        if not own:
+        if not own and request.headers.get(_KEY, "").startswith(SEQUENCED):
             # The caller may be retrying a write with the key from an earlier error.
             _mark_retry(request)
         try:
@@ -287,8 +287,8 @@ class Watched(Generic[T]):
 
 
 def _mark_retry(request: Request) -> None:
-    """Marks a retry, so that replicas keep its sequenced key for the full idempotency window."""
-    if request.headers.get(_KEY, "").startswith(SEQUENCED):
+    """Marks a retry, so that replicas look for the earlier attempt, and keep the key for longer."""
+    if _KEY in request.headers:
         request.headers[_RETRY] = "true"
 
 

@@ -61,6 +61,15 @@ pub enum BrokerNeed {
     Up,
     /// The host acknowledges writes without the broker.
     Optional,
+    /// Like `Optional`, but the host has no evidence of an outage, so a retry can catch up first.
+    Preferred,
+}
+
+impl BrokerNeed {
+    /// Returns whether the host may acknowledge a write that the broker has not confirmed.
+    pub fn is_optional(self) -> bool {
+        matches!(self, Self::Optional | Self::Preferred)
+    }
 }
 
 /// Parses `dayfly-broker`, which a host appends to the client's headers.
@@ -69,6 +78,7 @@ pub fn broker_need(headers: &Headers) -> BrokerNeed {
         Some("down") => BrokerNeed::Down,
         Some("up") => BrokerNeed::Up,
         Some("optional") => BrokerNeed::Optional,
+        Some("preferred") => BrokerNeed::Preferred,
         _ => BrokerNeed::Required,
     }
 }

@@ -181,6 +181,7 @@ impl Replica {
             self.claims.end_claims(&mut self.node, false, turn);
         }
         self.idempotency.expire(turn.now);
+        self.retry_barrier.expire(turn.now);
         if self.needs_inbox_check() {
             self.node.check_inbox(turn);
         }
@@ -234,10 +235,9 @@ impl Replica {
             Deadline::Views => (self.node.is_awake && self.views.are_behind()).then_some(now),
             Deadline::Trigger => self.triggers.due(&self.node, now),
             Deadline::Claim if self.node.is_awake && self.needs_inbox_check() => {
-                [self.claims.due(), self.idempotency.due(), self.fresh_reads.due(), self.node.inbox_check.due()]
-                    .into_iter()
-                    .flatten()
-                    .min()
+                let requests =
+                    [self.claims.due(), self.idempotency.due(), self.retry_barrier.due(), self.fresh_reads.due()];
+                requests.into_iter().flatten().chain(self.node.inbox_check.due()).min()
             }
             Deadline::Probe if self.node.is_awake && self.needs_barrier() => self.node.barrier.due(),
             Deadline::Repair | Deadline::Claim | Deadline::Probe => None,

@@ -21,7 +21,7 @@ use crate::wire::frame::FrameBody;
 /// How long a round may take. It allows for one lost probe.
 const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
 /// How long best-effort reads wait for peers, or for a broker whose state the host does not report.
-const BEST_EFFORT_MS: u64 = 750;
+pub const BEST_EFFORT_MS: u64 = 750;
 const ROUNDS_MAX: usize = 1_024;
 
 struct Round {
@@ -106,7 +106,7 @@ impl FreshReads {
         let is_outage = match broker {
             BrokerNeed::Up => id <= self.abandoned || oldest.is_some_and(|it| it.is_stuck(now)),
             BrokerNeed::Down => true,
-            BrokerNeed::Required | BrokerNeed::Optional => {
+            BrokerNeed::Required | BrokerNeed::Optional | BrokerNeed::Preferred => {
                 let is_slow = oldest.is_some_and(|it| now.since_ms(it.began) >= BEST_EFFORT_MS);
                 node.outage.is_active() || is_slow || !self.rounds.contains_key(&id)
             }

@@ -75,7 +75,7 @@ impl Idempotency {
         now: Timestamp,
     ) -> Result<(), RequestError> {
         let is_unfit = broker == BrokerNeed::Down || !node.repair.is_complete();
-        let is_ready = broker == BrokerNeed::Optional || (!is_unfit && !node.outage.is_active());
+        let is_ready = broker.is_optional() || (!is_unfit && !node.outage.is_active());
         if is_ready || idempotency_key.first_record(&node.store).is_some() {
             return Ok(());
         }

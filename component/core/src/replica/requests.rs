@@ -31,7 +31,7 @@ impl Replica {
             return Ok((response, None));
         }
         let mut claim = call.claim;
-        self.claims.is_revocable = self.node.bucket.is_some() && call.broker != BrokerNeed::Optional;
+        self.claims.is_revocable = self.node.bucket.is_some() && !call.broker.is_optional();
         let result = self.execute_call(call, &mut claim, turn);
         if let Some(number) =
             claim.filter(|number| !matches!(result, Err(RequestError::LeasePending(held)) if held == *number))
@@ -75,6 +75,9 @@ impl Replica {
                     .map(|key| idempotency::scoped(&self.node, key, call.scope.as_deref(), turn.now));
                 if let Some(key) = key.as_ref().filter(|_| *claim != Some(DELETING)) {
                     self.idempotency.admit(&mut self.node, key, (call.broker, *claim), turn.now)?;
+                    if key.is_retry && call.broker != BrokerNeed::Optional {
+                        self.retry_barrier.admit(&mut self.node, &mut self.fresh_reads, key, claim, turn.now)?;
+                    }
                 }
                 return self.write(operations, (response, max_bytes), call.context, (call.observed, key, claim), turn);
             }

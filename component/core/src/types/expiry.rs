@@ -167,7 +167,7 @@ fn governing_lifetime<'i>(store: &Store, item: &'i TtlItem<'_>, cell: &Cell) -> 
 
 /// Writes to an item that has or is being given a TTL, and updates the entry that holds its
 /// deadline. `apply` must write the value to the cell passed to it, because a counter moves to a
-/// new cell each time it restarts after expiring. It is also told whether `ttl` takes effect.
+/// new cell each time it restarts after expiring. Its flag is whether `ttl` takes effect.
 pub fn write_item(
     write: &mut Write<'_>,
     (cell, element): (&Cell, &[u8]),

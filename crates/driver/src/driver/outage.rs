@@ -73,6 +73,13 @@ impl<H: Host> Driver<H> {
         set_broker_header(headers, state);
     }
 
+    /// Like [`Driver::describe_broker`], for a write that waits for the broker but may succeed
+    /// without it. Outside an outage, a retry then first reads the inbox.
+    pub fn describe_preferred_broker(&self, headers: &mut Vec<(String, String)>, now: Now) {
+        let is_away = self.has_outage(now) || !self.is_linked();
+        set_broker_header(headers, Some(if is_away { "optional" } else { "preferred" }));
+    }
+
     /// Sets the header that decides whether a best-effort fresh read may return the local copy.
     pub fn describe_outage(&self, headers: &mut Vec<(String, String)>, now: Now) {
         set_broker_header(headers, Some(if self.has_outage(now) { "down" } else { "up" }));

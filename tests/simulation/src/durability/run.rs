@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::clients::{Client, Drawn, Key, KeyStyle};
 use super::history::{Attempt, Invariant, KeyHistory, Operation, RADIX, Reading};
-use crate::client::get_request;
+use crate::client::{get_request, header};
 use crate::cluster::SimCluster;
 use crate::generate::pick;
 use crate::instance::{CoreFactory, InstanceFactory};
@@ -94,6 +94,8 @@ struct Open {
     drawn: Drawn,
     began: u64,
     retry_at: u64,
+    /// The replica that holds the request, and the id with which its host repeats it.
+    held: Option<(SimNodeId, String)>,
 }
 
 /// A response that waits for the broker.
@@ -380,7 +382,8 @@ impl<'m> Run<'m> {
                 self.clients[index].1 = Some(open);
                 return Ok(());
             } else {
-                return self.attempt(index, open, node);
+                let holder = open.held.as_ref().map(|(holder, _)| *holder).filter(|it| awake.contains(it));
+                return self.attempt(index, open, holder.unwrap_or(node));
             }
         }
         let key = self.focus;
@@ -388,7 +391,7 @@ impl<'m> Run<'m> {
         let operations = &mut self.keys[key].1.operations;
         operations.push(Operation { action: drawn.action, attempts: Vec::new(), acknowledged_at: None });
         let operation = operations.len() - 1;
-        self.attempt(index, Open { key, operation, drawn, began: now, retry_at: now }, node)
+        self.attempt(index, Open { key, operation, drawn, began: now, retry_at: now, held: None }, node)
     }
 
     fn attempt(&mut self, client: usize, mut open: Open, node: SimNodeId) -> Result<()> {
@@ -396,8 +399,12 @@ impl<'m> Run<'m> {
         let is_retry = !self.keys[key].1.operations[operation].attempts.is_empty();
         let mut headers = self.clients[client].0.headers(is_retry);
         headers.extend(self.is_broker_optional.then(|| ("dayfly-broker".into(), "optional".into())));
+        let held = open.held.take().filter(|(holder, _)| *holder == node);
+        headers.extend(held.map(|(_, id)| ("dayfly-lease".into(), id)));
         let before = self.read(node, key)?;
         let response = self.cluster.query(node, &Request { headers, ..open.drawn.http.clone() })?;
+        open.held = header(&response, "dayfly-lease").map(|id| (node, id.to_owned()));
+        self.count("held retry", is_retry && open.held.is_some());
         let after = self.read(node, key)?;
         let (body, status) = (String::from_utf8_lossy(&open.drawn.http.body), response.status);
         let deadline = after.deadline.map(|it| it - self.started_at);

@@ -2,6 +2,7 @@
 
 mod failed_frames;
 mod late_ttls;
+mod retries;
 mod tombstones;
 
 use dayfly_core::config::Config;

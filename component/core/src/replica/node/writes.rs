@@ -77,7 +77,7 @@ pub struct AppliedWrite {
 
 impl Node {
     /// Rejects operations that an older member cannot decode, since it would drop the whole frame.
-    /// Also converts relative TTLs to deadlines.
+    /// Also converts relative TTLs to deadlines, on the corrected clock that will check them.
     pub fn check_formats(
         &self,
         operations: &mut [(String, DataType, Operation)],
@@ -94,7 +94,7 @@ impl Node {
         {
             return Err(RequestError::NotYet);
         }
-        operations.iter_mut().try_for_each(|(_, _, operation)| operation.resolve_ttls(now))
+        operations.iter_mut().try_for_each(|(_, _, operation)| operation.resolve_ttls(self.store.now()))
     }
 
     /// Applies the operations atomically and queues their delta in the outbox.

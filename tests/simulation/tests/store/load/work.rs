@@ -54,8 +54,8 @@ fn retry_records_leave_room_for_data() {
     let mut send = |method, body: Value, client: usize, is_retry: bool| {
         let key = format!("dayfly-seq:{client:024}:1");
         let headers = [("idempotency-key", &*key), ("dayfly-retry", "true")];
-        let response =
-            cluster.send(0, &request(method, "/v1/data/gcounter/n", &body, &headers[..=usize::from(is_retry)]));
+        let write = request(method, "/v1/data/gcounter/n", &body, &headers[..=usize::from(is_retry)]);
+        let response = cluster.send_parked(0, &write, |_| {});
         assert!(response.status < 300, "client {client}: {}", json_of(&response));
         (!response.body.is_empty()).then(|| json_of(&response)["value"].clone())
     };
