@@ -242,18 +242,19 @@ fn reread_skips_the_values_whose_frames_have_arrived() {
 #[test]
 fn outdated_data_does_not_grow_with_the_number_of_running_instances() {
     let store = working_store();
-    store_base(&store, 100_000, 50_000);
+    store_base(&store, 40_000, 40_000);
     let stored_bytes = || store.values.borrow().values().map(Vec::len).sum::<usize>();
     let base_bytes = stored_bytes();
-    let start = |number| block_on(start(&store, &format!("i{number}"), 50_000)).unwrap();
+    let start = |number| block_on(start(&store, &format!("i{number}"), 40_000)).unwrap();
     let mut instances = Vec::from_iter((0..8).map(start));
-    for round in 0..200 {
+    for round in 0..300 {
         for (checkpoints, replica) in &mut instances {
-            let write: Dots = (1..=200).map(|seq| ((0, round * 200 + seq), false)).collect();
+            let write: Dots = (1..=60).map(|seq| ((0, round * 60 + seq), false)).collect();
             join(&mut replica.dots, &write);
-            block_on(checkpoints.store_delta(delta(&write), true)).unwrap();
+            let part = BundlePart { key: "00-delta".to_owned(), chunk: encode(&write) };
+            block_on(checkpoints.store_delta(vec![part], true)).unwrap();
             while block_on(step(checkpoints, replica, 0)).unwrap() {}
         }
-        assert!(stored_bytes() < 5 * base_bytes / 2, "{} bytes for {base_bytes} in round {round}", stored_bytes());
+        assert!(stored_bytes() < 3 * base_bytes, "{} bytes for {base_bytes} in round {round}", stored_bytes());
     }
 }

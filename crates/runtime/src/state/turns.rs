@@ -14,8 +14,8 @@ const COLLECT_TIME: Duration = Duration::from_millis(15);
 const TURN_PER_WRITE: Duration = Duration::from_millis(25);
 /// The longest standby for each writing sibling.
 const TURN_MAX: Duration = Duration::from_millis(60);
-/// The longest ordinary standby. It must end well before an idle instance leaves, or a new one would wait in
-/// vain for its response to a bootstrap request.
+/// The longest ordinary standby. It must end well before an idle instance leaves, or a new one
+/// would wait in vain for its response to a bootstrap request.
 const STANDBY_MAX: Duration = Duration::from_millis(500);
 /// How many writing instances stay. With fewer, there are moments in which none stands by, and Spin
 /// then starts new ones.
