@@ -1,6 +1,6 @@
 //! An exhaustive model check of the rules in `ttl/README.md`.
 //!
-//! `DAYFLY_MODEL_EXTRA_REQUESTS` lengthens every history. Each step multiplies the time by 30 or more.
+//! `DAYFLY_MODEL_EXTRA_REQUESTS` lengthens every history, at a steep cost in time and memory.
 
 mod bits;
 mod cluster;
