@@ -93,16 +93,17 @@ fn existing_members_report_a_clock_off_by_a_day() {
 #[test]
 fn ttl_from_a_fast_clock_lasts_as_long_as_requested() {
     let mut cluster = cluster(SimPlan { folds: true, ..SimPlan::fault_free() });
-    let first = join(&mut cluster, "first", true);
-    join(&mut cluster, "second", false);
-    let fast = join_with_clock(&mut cluster, "fast", 600_000);
+    let fast = cluster.start(config(&cluster.plan, "fast", true), 600_000).expect("a start");
+    cluster.wake(fast, AWAKE_MS).expect("a wake");
+    // The fast replica measures its offset from this one's bootstrap request.
+    let correct = join(&mut cluster, "correct", false);
     cluster.run_for(60_000).expect("a run");
     let read = get_request("/v1/data/lwwregister/code");
     let write = Request { method: "POST".into(), body: br#"{"set": 1, "expires_in": 2}"#.into(), ..read.clone() };
     assert_eq!(cluster.query(fast, &write).expect("a call").status, 200);
     for (ms, expected) in [(1_500, 200), (1_000, 404)] {
         cluster.run_for(ms).expect("a run");
-        for id in [first, fast] {
+        for id in [correct, fast] {
             assert_eq!(cluster.query(id, &read).expect("a call").status, expected);
         }
     }
