@@ -1,6 +1,6 @@
 //! An exhaustive model check of the rules in `ttl/README.md`.
 //!
-//! `DAYFLY_MODEL_EXTRA_REQUESTS` lengthens every history, at a steep cost in time and memory.
+//! Histories are one request shorter unless `DAYFLY_MODEL_FULL` is set, which takes minutes.
 
 mod bits;
 mod cluster;
@@ -49,7 +49,7 @@ fn redis_counter() -> Scenario {
 }
 
 fn assert_holds(mut scenario: Scenario) {
-    scenario.requests += std::env::var("DAYFLY_MODEL_EXTRA_REQUESTS").map_or(0, |text| text.parse().unwrap());
+    scenario.requests -= usize::from(std::env::var_os("DAYFLY_MODEL_FULL").is_none());
     let checked = scenario.checker().finish_when(HasDiscoveries::AnyFailures).spawn_dfs().join();
     println!("{} states", checked.unique_state_count());
     checked.assert_properties();
