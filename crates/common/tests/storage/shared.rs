@@ -255,6 +255,6 @@ fn outdated_data_does_not_grow_with_the_number_of_running_instances() {
             block_on(checkpoints.store_delta(vec![part], true)).unwrap();
             while block_on(step(checkpoints, replica, 0)).unwrap() {}
         }
-        assert!(stored_bytes() < 3 * base_bytes, "{} bytes for {base_bytes} in round {round}", stored_bytes());
+        assert!(stored_bytes() < 5 * base_bytes / 2, "{} bytes for {base_bytes} in round {round}", stored_bytes());
     }
 }
