@@ -72,6 +72,29 @@ fn delivered_write_is_not_reapplied() {
 }
 
 #[test]
+fn replaced_value_does_not_return_if_peers_know_only_the_later_deletion() {
+    let (mut cluster, peer, sleeper) = pair();
+    let write = |cluster: &mut SimCluster<'_>, action| {
+        operate(cluster, sleeper, "k", DataType::LwwRegister, action);
+        cluster.run_for(20).expect("a run");
+    };
+    write(&mut cluster, KeyAction::Set("1".into()));
+    converge(&mut cluster);
+    cluster.publish_filter = Some(Box::new(|_, _| false));
+    write(&mut cluster, KeyAction::Set("2".into()));
+    cluster.plan.confirm_ms = 5 * RETENTION_MS;
+    cluster.publish_filter = None;
+    write(&mut cluster, KeyAction::Delete);
+    cluster.plan.confirm_ms = 1;
+    assert_eq!(value(&mut cluster, peer, "k", DataType::LwwRegister), 1, "the second write did not arrive");
+    freeze_beyond_retention(&mut cluster, sleeper);
+    converge(&mut cluster);
+    for id in [peer, sleeper] {
+        assert_eq!(value(&mut cluster, id, "k", DataType::LwwRegister), serde_json::Value::Null);
+    }
+}
+
+#[test]
 fn stale_receipts_do_not_confirm_new_frames() {
     let (mut cluster, peer, sleeper) = pair();
     for _ in 0..60 {

@@ -88,8 +88,9 @@ impl UnsentWrites {
         }
         let unconfirmed = std::mem::take(&mut self.frozen_dots);
         let is_lost = |first: Dot| node.store.is_retired(first.writer) && node.was_folded_without(first) == Some(true);
-        self.writes.retain(|UnsentWrite { kind, write, .. }| {
-            *kind == Kind::Withheld || !node.store.has_seen_all(&write.dots) || is_lost(write.first)
+        self.writes.retain(|UnsentWrite { kind, write, delta }| {
+            let is_known = node.store.has_seen_all(&write.dots) && !removes_any(delta, &node.store);
+            *kind == Kind::Withheld || !is_known || is_lost(write.first)
         });
         let Some(earlier) = node.loading.pre_freeze_store.take() else { return };
         let mut last_missing = BTreeMap::new();
@@ -198,6 +199,15 @@ impl UnsentWrites {
 fn is_superseded(write: &PendingWrite, store: &Store) -> bool {
     let writer = write.first.writer;
     store.is_retired(writer) && write.idempotency_key.as_ref().is_some_and(|it| it.is_applied_by_another(store, writer))
+}
+
+/// Returns whether `delta` removes an entry that `store` has. Peers can know all dots of a write
+/// that they never received, from the later write that replaced it.
+fn removes_any(delta: &Chunk, store: &Store) -> bool {
+    delta.parts.iter().any(|part| {
+        let removed = part.context.subtract(&part.entries.iter().map(|entry| (entry.seq, entry.seq)).collect());
+        removed.iter().any(|(low, high)| store.entries_within(part.writer, low, high).next().is_some())
+    })
 }
 
 /// Returns the last confirmed dot of `writer` that `earlier` has and `current` lacks, or 0.
