@@ -446,7 +446,7 @@ impl Replica {
             && self.deletions.is_empty()
             && !self.idempotency.holds_requests()
             && self.triggers.is_idle()
-            && !(self.node.inbox_check.is_pending() && self.triggers.conditions().has_unchecked())
+            && !self.node.inbox_check.is_pending()
             && self.folding.is_idle(&self.node)
     }
 
