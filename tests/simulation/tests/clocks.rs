@@ -92,19 +92,32 @@ fn existing_members_report_a_clock_off_by_a_day() {
 
 #[test]
 fn ttl_from_a_fast_clock_lasts_as_long_as_requested() {
+    for ahead_ms in [10_000, 600_000] {
+        for (earlier, later) in [(0, 1), (1, 0), (2, 0), (5, 0), (2, 2)] {
+            check_ttl_from_fast_clock(ahead_ms, earlier, later);
+        }
+    }
+}
+
+/// Writes a TTL at a fast replica, which joins after `earlier` correct ones and before `later`.
+fn check_ttl_from_fast_clock(ahead_ms: i64, earlier: usize, later: usize) {
     let mut cluster = cluster(SimPlan { folds: true, ..SimPlan::fault_free() });
-    let fast = cluster.start(config(&cluster.plan, "fast", true), 600_000).expect("a start");
-    cluster.wake(fast, AWAKE_MS).expect("a wake");
-    // The fast replica measures its offset from this one's bootstrap request.
-    let correct = join(&mut cluster, "correct", false);
-    cluster.run_for(60_000).expect("a run");
+    let mut replicas = Vec::new();
+    for index in 0..=earlier + later {
+        let config = config(&cluster.plan, &format!("replica-{index}"), index == 0);
+        let id = cluster.start(config, if index == earlier { ahead_ms } else { 0 }).expect("a start");
+        cluster.wake(id, AWAKE_MS).expect("a wake");
+        cluster.run_for(5_000).expect("a run");
+        replicas.push(id);
+    }
     let read = get_request("/v1/data/lwwregister/code");
     let write = Request { method: "POST".into(), body: br#"{"set": 1, "expires_in": 2}"#.into(), ..read.clone() };
-    assert_eq!(cluster.query(fast, &write).expect("a call").status, 200);
+    assert_eq!(cluster.query(replicas[earlier], &write).expect("a call").status, 200);
     for (ms, expected) in [(1_500, 200), (1_000, 404)] {
         cluster.run_for(ms).expect("a run");
-        for id in [correct, fast] {
-            assert_eq!(cluster.query(id, &read).expect("a call").status, expected);
+        for id in &replicas {
+            let status = cluster.query(*id, &read).expect("a call").status;
+            assert_eq!(status, expected, "{ahead_ms} ms ahead, after {earlier} and before {later}, at {id:?}");
         }
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::time::Timestamp;
 
 /// The maximum number of peers whose offset is tracked.
-const CLOCKS_MAX: usize = 64;
+pub const CLOCKS_MAX: usize = 64;
 /// The age at which a peer's measured clock offset is replaced by any new sample. A younger offset
 /// is replaced only by a sample with less message delay.
 const SAMPLE_MS: u64 = 300_000;
@@ -26,7 +26,7 @@ struct ClockOffset {
     /// How far the peer's clock is ahead of ours. Negative if it is behind.
     ahead_ms: i64,
     measured_at: Timestamp,
-    /// Whether a later frame showed the same offset, which makes message delay an unlikely cause.
+    /// Whether an echo or a later frame showed the offset, so that message delay is not its cause.
     is_confirmed: bool,
 }
 
@@ -63,6 +63,19 @@ impl Clocks {
         } else if self.seen.len() < CLOCKS_MAX {
             self.seen.insert(name.to_owned(), sample);
         }
+    }
+
+    /// Records an offset that was measured with a short round trip.
+    pub fn note_echo(&mut self, name: &str, ahead_ms: i64, now: Timestamp) {
+        if self.seen.len() < CLOCKS_MAX || self.seen.contains_key(name) {
+            self.seen.insert(name.to_owned(), ClockOffset { ahead_ms, measured_at: now, is_confirmed: true });
+        }
+    }
+
+    /// Returns whether most of the measured clocks are certainly more than `skew_ms` behind ours.
+    pub fn are_mostly_behind(&self, skew_ms: u64) -> bool {
+        let behind = self.off_by_more_than(skew_ms).filter(|(name, ms)| *ms < 0 && self.seen[*name].is_confirmed);
+        2 * behind.count() > self.seen.len()
     }
 
     /// Drops the offsets of peers that `is_member` rejects, and offsets that have gone stale.

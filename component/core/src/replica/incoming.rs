@@ -4,7 +4,7 @@ use super::Replica;
 use super::node::barrier::PROBE_MS;
 use super::node::inbox_check::combiner_probe;
 use super::node::members::{DigestFreshness, FrameSender};
-use super::repair::compare;
+use super::repair::{clock_echo, compare};
 use crate::effect::Route;
 use crate::structures::codec::CodecError;
 use crate::time::Turn;
@@ -79,6 +79,7 @@ impl Replica {
         self.node.log.grow(from.bytes);
         let freshness = self.freshness_of_broadcast(from, turn);
         if self.node.observe_sender(from, freshness, turn) && freshness == DigestFreshness::Current {
+            clock_echo::ask_if_fast(&mut self.node, from.name(), turn);
             compare::with_peer(&mut self.node, from, turn);
         }
     }

@@ -1,8 +1,10 @@
 //! Repair: connects the sessions of [`crate::repair`] to the store and the broker.
 //!
 //! `compare` finds peers whose state digest differs. This module sends and serves the resulting
-//! requests, `fast_path` handles states that are nearly equal, and `first_contact` new peers.
+//! requests, `fast_path` handles states that are nearly equal, `first_contact` new peers, and
+//! `clock_echo` peers whose clock is fast.
 
+pub mod clock_echo;
 pub mod compare;
 mod fast_path;
 mod first_contact;
@@ -91,6 +93,9 @@ impl AntiEntropy {
     ) {
         let (_, formats) = Formats::of_host(&from.record.host);
         let ahead_ms = request.clock_ahead_ms(turn.now, formats);
+        if let Some(ahead_ms) = ahead_ms.filter(|_| clock_echo::is_echo(node, request, turn.now)) {
+            return clock_echo::receive(node, from.name(), ahead_ms, turn);
+        }
         // The request's timestamp estimates the sender's clock offset, but a delay in the broker
         // also makes that clock seem behind. Trust the estimate only if the sender's frames have
         // been arriving steadily.
@@ -109,12 +114,12 @@ impl AntiEntropy {
         // Flush local writes first, because frames are built from the store. If repair replaced an
         // unsent local entry, our frame would show that entry as removed but lack its replacement.
         node.flush(turn);
-        match request.query {
-            RepairQuery::All { members: true, .. } => node.send_members(from.name(), &MemberUpdates::All, turn),
-            RepairQuery::Missed(_) | RepairQuery::FastRepair { .. } => {
-                return self.serve_fast_path(node, from, request, turn);
-            }
-            RepairQuery::All { members: false, .. } | RepairQuery::Sketched { .. } | RepairQuery::Described { .. } => {}
+        if matches!(request.query, RepairQuery::All { members: true, .. }) {
+            node.send_members(from.name(), &MemberUpdates::All, turn);
+        }
+        clock_echo::respond(node, from.name(), request, ahead_ms.unwrap_or(0), turn);
+        if matches!(request.query, RepairQuery::Missed(_) | RepairQuery::FastRepair { .. }) {
+            return self.serve_fast_path(node, from, request, turn);
         }
         let ServedRepair { responses, only, requester_has_more, requester_tails } = if from.root == node.store.root() {
             serve_equal(request)
@@ -275,9 +280,13 @@ fn request_member_list(node: &mut Node, peer: &str, turn: &Turn<'_>) {
 
 pub fn request_members(node: &mut Node, route: Route, turn: &Turn<'_>) {
     node.members.list_requests += 1;
-    let want = RepairQuery::All { ranges: DotRanges::default(), members: true };
+    send_request(node, route, 0, RepairQuery::All { ranges: DotRanges::default(), members: true }, turn);
+}
+
+/// Sends a request that belongs to no repair session, and is therefore not repeated.
+fn send_request(node: &mut Node, route: Route, session: u64, query: RepairQuery, turn: &Turn<'_>) {
     let until_ms = turn.now.plus_ms(REQUEST_AHEAD_MS).0;
-    let request = RepairRequest { session: 0, budget_bytes: node.config.repair_bytes, until_ms, query: want };
+    let request = RepairRequest { session, budget_bytes: node.config.repair_bytes, until_ms, query };
     node.send(route, FrameBody::RepairRequest(request), Some(RESPONSE_TTL_MS), turn);
 }
 
