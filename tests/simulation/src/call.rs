@@ -229,7 +229,7 @@ impl SimCluster<'_> {
             self.announced.entry((sender.name, sender.incarnation)).or_default().insert(sender.awake_until.0);
         }
         self.observe_reset(id, &effects);
-        self.with_oracle(id, |oracle, call| oracle.replayed(call, bodies))?;
+        self.with_oracle(id, |oracle, call| oracle.replayed(call, bodies, end))?;
         self.apply_observed_effects(id, &effects)
     }
 

@@ -18,6 +18,8 @@ use super::oracle::resolve_overlay_delta;
 pub const CONVERGENCE_TIMEOUT_MS: u64 = 60_000;
 /// How long the converged cluster is observed to check that it sends no more frames.
 const SILENCE_MS: u64 = 60_000;
+/// How long a replica waits for the combiner, beyond its batching interval.
+const COMBINER_TIMEOUT_MS: u64 = 3_000;
 /// Upper bound on the delivery time of a frame that is not delayed by a fault.
 const ARRIVAL_MS: u64 = 100;
 /// How long replicas are kept awake in the final phase, long enough to outlast the run.
@@ -202,6 +204,16 @@ impl SimCluster<'_> {
         }
     }
 
+    /// Waits until no replica expects a broadcast from the combiner. One that has missed it is
+    /// quiet, so that a function can freeze, but repeats its writes if it keeps running.
+    fn await_combiner_timeouts(&mut self) -> Result<()> {
+        if self.nodes.len() > self.plan.config.combine_above as usize {
+            self.run_for(COMBINER_TIMEOUT_MS + u64::from(self.plan.config.combine_ms))?;
+            self.converge()?;
+        }
+        Ok(())
+    }
+
     /// Stops the faults, waits for convergence, and checks the final state.
     pub fn finish(&mut self) -> Result<RunStats> {
         self.end_faults()?;
@@ -210,6 +222,7 @@ impl SimCluster<'_> {
         let frames = self.trace.frames;
         let convergence_ms = self.converge()?;
         let convergence_frames = self.trace.frames - frames;
+        self.await_combiner_timeouts()?;
         self.start_capture();
         self.run_for(SILENCE_MS)?;
         let sent = self.count_foreground_frames();

@@ -10,7 +10,7 @@ use dayfly_core::dot::{Dot, Seq, WriterId};
 use serde_json::Value;
 
 use super::model::{ExpectedState, ModelEntry};
-use super::types::{EntryContent, KeyAction, SimOperation};
+use super::types::{KeyAction, SimOperation};
 use super::value::{self, Cells};
 
 /// A request that changed the state, with the entries that it added and removed.
@@ -105,7 +105,7 @@ impl WriteHistory {
         let others = write.drops.iter().filter(|dot| dot.writer != write.writer && self.totals.contains_key(dot));
         self.deleted_totals.extend(others);
         for (dot, fact) in &write.puts {
-            let EntryContent::Total(amount) = fact.content else { continue };
+            let Some(amount) = fact.content.total() else { continue };
             if !write.drops.contains(dot) {
                 self.with_total.insert((write.writer, fact.cell.clone()));
             }

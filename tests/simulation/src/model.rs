@@ -197,10 +197,19 @@ impl ExpectedState {
 
     /// Returns the expected value of a key, or `None` if the key does not exist.
     pub fn read(&self, name: &str, data_type: DataType) -> Option<Value> {
+        value::of_key(data_type, &self.cells_of(name, data_type))
+    }
+
+    /// Returns whether joining `other` would change nothing.
+    pub fn includes(&self, other: &Self) -> bool {
+        other.dots().all(|dot| self.has_seen(dot) && (other.is_live(dot) || !self.is_live(dot)))
+    }
+
+    /// Returns the live entries of a key.
+    pub fn cells_of(&self, name: &str, data_type: DataType) -> Cells {
         let of_key = |cell: &&Cell| *cell.name == *name && cell.key_type == data_type;
         let entries = |cell: &Cell| self.of_cell(cell).map(|(dot, fact)| (dot, fact.content.clone())).collect();
-        let cells: Cells = self.cells().filter(of_key).map(|cell| (cell.clone(), entries(cell))).collect();
-        value::of_key(data_type, &cells)
+        self.cells().filter(of_key).map(|cell| (cell.clone(), entries(cell))).collect()
     }
 
     /// Returns whether this counter may read too low. After a deletion, reads subtract the deleted

@@ -40,6 +40,13 @@ struct NodeModel {
     /// The state that the replica discarded after being frozen for longer than the cluster waits
     /// for a silent replica. The replica restores this state if no peer has a copy of the database.
     before_reset: Option<ExpectedState>,
+    /// The reapplied writes that the store lacks so far, because it waits for a repair to end.
+    postponed: ExpectedState,
+    /// Whether the node has read only a part of the broker log, which may begin inside a snapshot.
+    is_replaying: bool,
+    /// The node's state at each repair request of the current call. Later frames of the same call
+    /// may remove what the response carries.
+    served_states: Vec<Rc<ExpectedState>>,
     /// The dots that the node sent to the combiner. The node may broadcast them directly if the
     /// combiner does not.
     shared: BTreeSet<Dot>,
@@ -66,6 +73,14 @@ struct NodeModel {
 }
 
 impl NodeModel {
+    /// Applies those of the postponed writes that `store` has applied.
+    fn follow_postponed(&mut self, store: &Store) {
+        self.view.follow_view(&self.postponed, store);
+        if self.view.includes(&self.postponed) {
+            self.postponed = ExpectedState::default();
+        }
+    }
+
     /// Returns whether a frame rebroadcasts dots that the node had earlier sent to another replica
     /// for merging. The frame must hold no other dots, and must not be a retransmission.
     fn has_shared(&self, body: &[u8], chunk: &Chunk) -> bool {
@@ -99,7 +114,7 @@ pub struct SimOracle {
     /// The sender's state for each repair frame in the compact format, keyed by the encoded frame.
     /// Only the sender and the recipient can decode that format, so the oracle uses the sender's
     /// state in place of the frame's contents.
-    fast_path_states: BTreeMap<Vec<u8>, Rc<ExpectedState>>,
+    fast_path_states: BTreeMap<Vec<u8>, Vec<Rc<ExpectedState>>>,
     /// Number of combined frames that carried writes.
     pub combined: u64,
     /// Number of times a replica could not decode a broadcast, because the broadcast carried only a
@@ -161,6 +176,7 @@ impl SimOracle {
     /// waits for a silent replica.
     pub fn record_reset(&mut self, node: usize) {
         let node_model = &mut self.nodes[node];
+        node_model.view.join_view(&std::mem::take(&mut node_model.postponed));
         let carried = std::mem::take(&mut node_model.carried).into_values().flat_map(|(_, writes)| writes);
         let mut unsettled: Vec<usize> = carried.collect();
         unsettled.append(&mut node_model.unsent_writes);
@@ -216,7 +232,12 @@ impl SimOracle {
                     }
                 }
                 FrameBody::RepairRequest(_) | FrameBody::FastRepair(_) => {
-                    node_model.fast_path_states.extend(self.fast_path_states.get(body).cloned())
+                    node_model.fast_path_states.extend(self.fast_path_states.get(body).into_iter().flatten().cloned());
+                    // A later frame of this call may abbreviate a writer that this one introduces.
+                    node_model.fast_path_states.iter().for_each(|state| node_model.view.follow_view(state, call.store));
+                    if is_fast_path_request(&frame.body) {
+                        node_model.served_states.push(node_model.view.clone().into());
+                    }
                 }
                 FrameBody::Share(_)
                 | FrameBody::Heartbeat
@@ -232,7 +253,11 @@ impl SimOracle {
     }
 
     /// Applies frames from the broker log to a node's model.
-    pub fn replayed(&mut self, call: ObservedCall<'_>, bodies: &[Vec<u8>]) -> Result<()> {
+    pub fn replayed(&mut self, call: ObservedCall<'_>, bodies: &[Vec<u8>], end: bool) -> Result<()> {
+        self.nodes[call.node].is_replaying = !end;
+        if end {
+            self.nodes[call.node].unchecked = FULL_CHECK_INTERVAL;
+        }
         for body in bodies {
             let frame = Frame::decode(body, &call.config.cluster);
             let frame = frame.map_err(|error| anyhow::anyhow!("invalid frame in the log: {error:?}"))?;
@@ -464,8 +489,9 @@ impl SimOracle {
         let body: serde_json::Value = serde_json::from_slice(&response.body).context("a response is not JSON")?;
         ensure!(
             body["key"] == name && body["type"] == data_type.name() && body["value"] == *expected,
-            "{name} of {} reads {body}, not {expected}",
-            data_type.name()
+            "{name} of {} reads {body}, not {expected}, from {:?}",
+            data_type.name(),
+            self.nodes[node].view.cells_of(name, data_type)
         );
         if data_type.is_counter() && !expected.is_null() && !self.nodes[node].view.may_lack_a_restart(name, data_type) {
             let value = expected.as_i64().map(i128::from).or(expected.as_u64().map(i128::from));
@@ -490,33 +516,29 @@ impl SimOracle {
             node_model.view.join(&self.model, &self.expanded[&*body]);
         }
         if effects.serve_anyone {
-            self.reapply_writes(call.node);
+            self.restore_earlier_state(call.node);
         }
-        let node_model = &mut self.nodes[call.node];
-        let is_restored = |before_reset: &mut ExpectedState| {
-            before_reset.dots().all(|dot| call.store.has_seen(dot))
-                && before_reset.dots().any(|dot| !node_model.view.has_seen(dot))
-        };
-        if let Some(before_reset) = node_model.before_reset.take_if(is_restored) {
-            node_model.view.join_view(&before_reset);
-        }
+        self.nodes[call.node].follow_postponed(call.store);
         self.record_baselines(call)?;
         for frame in &effects.frames {
             self.emitted(call, frame).with_context(|| format!("frame {:?} to {:?}", frame.id, frame.route))?;
         }
         let node_model = &mut self.nodes[call.node];
+        node_model.served_states.clear();
+        node_model.is_replaying &= !effects.serve_anyone;
         node_model.unchecked += 1;
         node_model.view.check(&self.model, call.store)?;
         if node_model.unchecked >= FULL_CHECK_INTERVAL {
             node_model.unchecked = 0;
             node_model.view.check_contents(call.store)?;
-            if !self.is_loaded {
+            if !self.is_loaded && !node_model.is_replaying {
                 node_model.view.check_removal_causes(&self.model)?;
             }
             call.store.assert_invariants();
         }
         if effects.quiet {
             let unsettled = node_model.unsent_writes.len() + node_model.carried.len() + node_model.to_reapply.len();
+            ensure!(node_model.postponed == ExpectedState::default(), "a write from before a reset is missing");
             ensure!(unsettled == 0, "the replica reports quiet with {unsettled} unconfirmed writes");
         }
         Ok(())
@@ -543,23 +565,30 @@ impl SimOracle {
         }
     }
 
-    fn reapply_writes(&mut self, node: usize) {
+    /// Joins the state from before a reset, once the node has bootstrapped again.
+    fn restore_earlier_state(&mut self, node: usize) {
         let node_model = &mut self.nodes[node];
+        let Some(earlier) = node_model.before_reset.take() else { return };
         let writes = std::mem::take(&mut node_model.to_reapply);
         let is_confirmed = |dot: &Dot| !writes.iter().any(|(_, delta)| delta.has_seen(*dot));
-        let earlier = node_model.before_reset.iter().filter(|_| !writes.is_empty()).flat_map(ExpectedState::dots);
-        let missing: Vec<Dot> = earlier.filter(|dot| !node_model.view.has_seen(*dot) && is_confirmed(dot)).collect();
+        let confirmed: BTreeSet<Dot> = earlier.dots().filter(is_confirmed).collect();
+        let missing: Vec<&Dot> = confirmed.iter().filter(|dot| !node_model.view.has_seen(**dot)).collect();
         for (index, delta) in &writes {
-            if !delta.dots().all(|dot| node_model.view.has_seen(dot)) {
+            if !node_model.view.includes(delta) {
                 self.reapplied += 1;
-                node_model.view.join_view(delta);
+                node_model.postponed.join_view(delta);
+                let write = &mut self.history.writes[*index];
+                // The frame also carries the writer's latest total of each counter that it changed.
+                let counters = write.puts.values().map(|put| &put.cell).filter(|cell| cell.leaf.is_counter());
+                let totals = counters.flat_map(|cell| earlier.of_cell(cell)).map(|(dot, _)| dot);
+                write.found.extend(totals.filter(|dot| dot.writer == write.writer));
                 // A write must not get ahead of a later one that only repair can spread.
-                let write = &self.history.writes[*index];
                 if !missing.iter().any(|dot| dot.writer == write.writer && dot.seq.0 > write.seqs.start) {
                     node_model.unsent_writes.push(*index);
                 }
             }
         }
+        node_model.view.join_view(&earlier.restricted_to(&confirmed));
     }
 
     fn emitted(&mut self, call: ObservedCall<'_>, frame: &dayfly_core::effect::Frame) -> Result<()> {
@@ -617,17 +646,16 @@ impl SimOracle {
             }
             FrameBody::Lease(_) | FrameBody::Fire(..) => bail!("this workload uses no counter leases or triggers"),
             FrameBody::Link(link) => self.check_overlay_frame(call, frame, link)?,
-            FrameBody::FastRepair(_)
-            | FrameBody::RepairRequest(RepairRequest {
-                query: RepairQuery::Missed(_) | RepairQuery::FastRepair { .. },
-                ..
-            }) => {
-                self.fast_path_states.insert(frame.body.clone(), self.nodes[call.node].view.clone().into());
+            body if matches!(body, FrameBody::FastRepair(_)) || is_fast_path_request(body) => {
+                let NodeModel { served_states, view, .. } = &self.nodes[call.node];
+                let states = served_states.iter().cloned().chain([view.clone().into()]);
+                self.fast_path_states.insert(frame.body.clone(), states.collect());
                 false
             }
             FrameBody::Heartbeat
             | FrameBody::Wake
             | FrameBody::RepairRequest(_)
+            | FrameBody::FastRepair(_)
             | FrameBody::Members(_)
             | FrameBody::SnapshotDue
             | FrameBody::Probe(_)
@@ -751,6 +779,11 @@ impl SimOracle {
         }
         Ok(has_own)
     }
+}
+
+fn is_fast_path_request(body: &FrameBody) -> bool {
+    let FrameBody::RepairRequest(RepairRequest { query, .. }) = body else { return false };
+    matches!(query, RepairQuery::Missed(_) | RepairQuery::FastRepair { .. })
 }
 
 /// Expands the writer id prefixes in a delta from a neighbour into the full ids known to `view`.

@@ -129,6 +129,8 @@ pub const UNKNOWN_STAMP: u64 = 0;
 pub enum EntryContent {
     /// One writer's running total in a counter.
     Total(i128),
+    /// A total of 0 that marks where its writer began to count from zero again.
+    RestartMarker,
     /// An amount that was deleted from a counter, and must be subtracted from its writer's later
     /// running totals. Holds the counter's type, and the dot and amount of the deleted entry.
     Baseline(DataType, Dot, i128),
@@ -151,6 +153,7 @@ impl EntryContent {
     pub fn of_payload(leaf: DataType, payload: &[u8]) -> Option<Self> {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
         match leaf {
+            _ if leaf.is_counter() && payload.iter().all(|byte| *byte == 0) => Some(Self::RestartMarker),
             DataType::GCounter => {
                 let mut reader = ByteReader::new(payload);
                 let up = reader.number().ok()?;
@@ -191,11 +194,17 @@ impl EntryContent {
         }
     }
 
+    /// Returns the writer's total, if this is an entry of a counter.
+    pub fn total(&self) -> Option<i128> {
+        if let Self::Total(total) = self { Some(*total) } else { (*self == Self::RestartMarker).then_some(0) }
+    }
+
     /// Returns the set element that this entry adds or removes, or `None` for other types.
     pub fn element(&self) -> Option<&str> {
         match self {
             Self::Element(element) | Self::Membership(_, element) => Some(element),
             Self::Total(_)
+            | Self::RestartMarker
             | Self::Baseline(..)
             | Self::Stamped(..)
             | Self::Value(_)
@@ -376,7 +385,7 @@ impl<'v> ModelTransaction<'v> {
         }
         let has_no_total = newest.is_none_or(|dot| self.markers.is_some_and(|markers| markers.contains(&dot)));
         if has_no_total && self.counted.is_some_and(|counted| counted.contains(&(writer, cell.clone()))) {
-            self.put(cell, EntryContent::Total(0));
+            self.put(cell, EntryContent::RestartMarker);
         }
         self.drops.extend(newest);
         self.put(cell, EntryContent::Total(own));

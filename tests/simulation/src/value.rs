@@ -17,8 +17,10 @@ pub fn of_key(data_type: DataType, cells: &Cells) -> Option<Value> {
     let less_deleted = |(cell, entries): (&Cell, &Vec<(Dot, EntryContent)>)| {
         let mut entries = entries.clone();
         let deleted = cells.get(&cell.baselines()).map_or(0, |baselines| deleted(cell.leaf, &entries, baselines));
-        if let Some((_, EntryContent::Total(counting))) = entries.iter_mut().max() {
-            *counting -= deleted;
+        if let Some((_, content)) = entries.iter_mut().max()
+            && let Some(total) = content.total()
+        {
+            *content = EntryContent::Total(total - deleted);
         }
         (cell.clone(), entries)
     };
@@ -127,9 +129,8 @@ fn of_cell(leaf: DataType, entries: &[(Dot, EntryContent)]) -> Value {
 
 /// Sums a counter's entries. Only each writer's newest entry counts, since it is a running total.
 pub fn sum(entries: &[(Dot, EntryContent)]) -> i128 {
-    let total = |(dot, content): &(Dot, EntryContent)| match content {
-        EntryContent::Total(total) => (dot.writer, (dot.seq, *total)),
-        other => unreachable!("{other:?} in a counter"),
+    let total = |(dot, content): &(Dot, EntryContent)| {
+        (dot.writer, (dot.seq, content.total().expect("a counter holds only totals")))
     };
     let mut newest = BTreeMap::new();
     for (writer, entry) in entries.iter().map(total) {
@@ -150,10 +151,10 @@ pub fn deleted(leaf: DataType, totals: &[(Dot, EntryContent)], baselines: &[(Dot
         let &EntryContent::Baseline(of, up_to, amount) = baseline else { unreachable!("{baseline:?} among baselines") };
         let mut later: BTreeSet<_> =
             totals.iter().filter(|(dot, _)| dot.writer == up_to.writer && *dot > up_to).collect();
-        if let Some((_, EntryContent::Total(newest))) = later.pop_last()
+        if let Some(newest) = later.pop_last().and_then(|(_, content)| content.total())
             && of == leaf
-            && (leaf != DataType::GCounter || amount <= *newest)
-            && later.iter().all(|(_, older)| *older != EntryContent::Total(0))
+            && (leaf != DataType::GCounter || amount <= newest)
+            && later.iter().all(|(_, older)| *older != EntryContent::RestartMarker)
         {
             latest.insert(up_to.writer, amount);
         }
