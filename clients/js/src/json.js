@@ -5,6 +5,8 @@ import { brand } from "./brand.js";
 const NUMBER = /^-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?$/;
 /** Matches the tokens of valid JSON, except commas and colons. */
 const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{}]|[\w.+-]+/g;
+/** V8 scans for this ten times as fast as for the same pattern with a quantifier. */
+const SIXTEEN_DIGITS = new RegExp("\\d".repeat(16));
 /** The server's nesting limit. Enforcing it here also catches cyclic values. */
 const DEPTH_MAX = 64;
 
@@ -48,7 +50,7 @@ export function parse(text, { exactNumbers = false } = {}) {
 /** Returns true if a number may not be a safe integer, and for few texts without one. */
 function hasLongNumber(/** @type {string} */ text) {
   // The first test is much faster, but a session token often passes it.
-  return /\d{16}/.test(text) && /(?:^|[^\w"])\d{16}/.test(text);
+  return SIXTEEN_DIGITS.test(text) && /(?:^|[^\w"])\d{16}/.test(text);
 }
 
 /** Serializes a value. Throws on values that `JSON.stringify` would turn into `null` or `{}`. */
