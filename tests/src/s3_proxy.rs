@@ -31,6 +31,7 @@ struct ProxyState {
     /// Queued faults, each paired with the request-line prefix that it applies to.
     faults: VecDeque<(&'static str, S3Fault)>,
     latency: Duration,
+    snapshot_bytes_max: Option<usize>,
     requests: Vec<String>,
 }
 
@@ -71,6 +72,11 @@ impl S3FaultProxy {
         lock(&self.state).latency = latency;
     }
 
+    /// Drops the uploads of snapshots that are larger than `bytes`, as if they had timed out.
+    pub fn limit_snapshots(&self, bytes: usize) {
+        lock(&self.state).snapshot_bytes_max = Some(bytes);
+    }
+
     /// Returns the requests since the last call, each as its method and the last part of its path.
     pub fn take_requests(&self) -> Vec<String> {
         std::mem::take(&mut lock(&self.state).requests)
@@ -90,10 +96,14 @@ fn serve(mut client: TcpStream, store: &str, state: &Mutex<ProxyState>) -> io::R
     let [method, target, ..] = start.splitn(3, ' ').collect::<Vec<_>>()[..] else { return Ok(()) };
     let name = format!("{method} {}", target.rsplit('/').next().unwrap_or_default());
     let next = lock(state).faults.pop_front_if(|(prefix, _)| start.starts_with(*prefix) || name == *prefix);
+    let bytes_max = lock(state).snapshot_bytes_max.filter(|_| name.starts_with("PUT snapshot-"));
     lock(state).requests.push(name);
     let response = match next.map(|(_, fault)| fault) {
         None => {
             let (request, one_way) = (read_request(&client)?, lock(state).latency / 2);
+            if bytes_max.is_some_and(|max| request.len() > max) {
+                return Ok(());
+            }
             thread::sleep(one_way);
             forward(&request, store).inspect(|_| thread::sleep(one_way))?
         }

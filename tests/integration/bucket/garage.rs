@@ -18,29 +18,42 @@ const REGION: &str = "eu-north-1";
 pub struct Garage {
     server: Child,
     directory: PathBuf,
+    bucket: &'static str,
     endpoint: String,
 }
 
 impl Garage {
     /// Starts a server and creates the bucket `state`.
     pub fn start() -> Result<Self> {
+        Self::start_with("state", "")
+    }
+
+    /// Starts a server that takes the bucket's name from the host. With the bucket `127` in the
+    /// domain `0.0.1`, that host is the loopback address and needs no DNS.
+    pub fn start_virtual() -> Result<Self> {
+        let mut garage = Self::start_with("127", "root_domain = '.0.0.1'")?;
+        garage.endpoint = garage.endpoint.replace("127.0.0.1", "0.0.1");
+        Ok(garage)
+    }
+
+    fn start_with(bucket: &'static str, api_settings: &str) -> Result<Self> {
         let (port, rpc_port) = (free_port()?, free_port()?);
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("garage-{}-{port}", std::process::id()));
         fs::create_dir_all(&directory)?;
         let config = format!(
             "metadata_dir = 'meta'\ndata_dir = 'data'\ndb_engine = 'sqlite'\nreplication_factor = 1\nrpc_secret = '{SECRET}'\n\
              rpc_bind_addr = '127.0.0.1:{rpc_port}'\nrpc_public_addr = '127.0.0.1:{rpc_port}'\n\
-             [s3_api]\ns3_region = '{REGION}'\napi_bind_addr = '127.0.0.1:{port}'\n"
+             [s3_api]\ns3_region = '{REGION}'\napi_bind_addr = '127.0.0.1:{port}'\n{api_settings}\n"
         );
         fs::write(directory.join("garage.toml"), config)?;
         let server = command(&directory, "server")?.stderr(File::create(directory.join("log"))?).spawn()?;
-        let garage = Self { server, directory, endpoint: format!("http://127.0.0.1:{port}") };
+        let garage = Self { server, directory, bucket, endpoint: format!("http://127.0.0.1:{port}") };
         await_that("Garage responds", || Ok(garage.control("status").is_ok()))?;
         let node = garage.control("node id --quiet")?;
         garage.control(&format!("layout assign --zone here --capacity 1G {}", &node[..16]))?;
         garage.control("layout apply --version 1")?;
         garage.control(&format!("key import --yes {KEY} {SECRET}"))?;
-        garage.control("bucket create state")?;
+        garage.control(&format!("bucket create {bucket}"))?;
         garage.permit("allow --read --write")?;
         Ok(garage)
     }
@@ -70,7 +83,7 @@ impl Garage {
 
     /// Changes the access key's permissions on the bucket, for example with `deny --read`.
     pub fn permit(&self, change: &str) -> Result<()> {
-        self.control(&format!("bucket {change} state --key {KEY}")).map(drop)
+        self.control(&format!("bucket {change} {} --key {KEY}", self.bucket)).map(drop)
     }
 
     /// Returns the total size of the objects in the bucket.

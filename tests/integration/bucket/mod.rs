@@ -77,6 +77,22 @@ fn stored_writes_survive_killing_functions() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
+fn bucket_at_a_custom_endpoint_can_be_a_virtual_host() -> Result<()> {
+    let (garage, cluster) = (&Garage::start_virtual()?, fresh_cluster("bucket"));
+    let settings = [("DAYFLY_DATA", "s3://127/prefix"), ("DAYFLY_BUCKET_ADDRESSING", "virtual")];
+    let variables = [&garage.variables()[..], &settings, &[("DAYFLY_CONFIRM", "stored")]].concat();
+    let function = SimulatedFunction::start(&cluster, &variables)?;
+    expect(&function.post(VISITS, &json!({"increment": 3}))?, 200, "")?;
+    function.kill()?;
+
+    let mut program = program(garage)?;
+    program.envs(settings);
+    let arguments = ["up", "--json", "--listen", "127.0.0.1:0", "--cluster", &cluster];
+    expect_visits(&DayflyProcess::listening_in_process_group(program, &arguments)?, 3)
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn function_saves_trigger_write_before_long_poll_returns() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");

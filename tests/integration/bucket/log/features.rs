@@ -1,7 +1,6 @@
 //! Runs the conformance suite and the features that depend on the store.
 
 use std::path::Path;
-use std::process::Command;
 use std::{env, fs};
 
 use anyhow::{Result, ensure};
@@ -9,19 +8,12 @@ use dayfly_test_support::ScratchPath;
 use dayfly_tests::bucket_only::{BucketCluster, BucketHost};
 use dayfly_tests::client::RawHttpClient;
 use dayfly_tests::function::{FunctionCode, SimulatedFunction, layer_directory};
-use dayfly_tests::process::program_file;
 use dayfly_tests::program::UpProcess;
 use dayfly_tests::sample;
 use serde_json::{Value, json};
 
-use super::{read, read_fresh};
+use super::{dayfly, read, read_fresh};
 use crate::bucket::{VISITS, expect, expect_startup_failure, increment_times};
-
-fn dayfly(arguments: &[&str]) -> Result<String> {
-    let output = Command::new(program_file()?).args(arguments).output()?;
-    ensure!(output.status.success(), "{arguments:?}: {output:?}");
-    Ok(String::from_utf8(output.stdout)?)
-}
 
 #[test]
 #[ignore = "needs SeaweedFS and the packaged hosts: cargo xtask test --ci"]
