@@ -52,7 +52,7 @@ pub struct WritersResults {
 struct Write {
     began: Instant,
     took: Duration,
-    is_acknowledged: bool,
+    error: Option<String>,
     replica: Option<String>,
 }
 
@@ -86,7 +86,8 @@ fn write_for(application: &SpinApplication, writer: usize, length: Duration) -> 
         let began = Instant::now();
         let (took, response) = timed(|| application.post(&path, &json!({ "set": writes.len() })))?;
         let replica = response.header("dayfly-replica").map(str::to_owned);
-        writes.push(Write { began, took, is_acknowledged: response.status == 200, replica });
+        let error = (response.status != 200).then(|| String::from_utf8_lossy(&response.body).into_owned());
+        writes.push(Write { began, took, error, replica });
     }
     Ok(writes)
 }
@@ -113,8 +114,11 @@ fn summarise(
 ) -> WritersResults {
     let is_at_drop =
         |write: &&Write| drops.iter().any(|at| write.began < *at + DROP_EFFECT && *at < write.began + write.took);
-    let errors: Vec<&Write> = writes.iter().filter(|write| !write.is_acknowledged).collect();
+    let errors: Vec<&Write> = writes.iter().filter(|write| write.error.is_some()).collect();
     let errors_at_drops = errors.iter().copied().filter(is_at_drop).count();
+    for write in errors.iter().filter(|write| !is_at_drop(write)) {
+        eprintln!("not at a drop, after {:?}: {}", write.took, write.error.as_deref().unwrap_or_default());
+    }
     WritersResults {
         name: case.name,
         writers,
