@@ -1,4 +1,4 @@
-//! Tells a replica whose clock is fast how far ahead it is.
+//! Lets a replica whose clock is fast measure how far ahead it is.
 //!
 //! Every repair request carries its send time. If that is in the future, the receiver sends back an
 //! *echo*: an empty request, with that time as its session id. The requester thus learns the peer's
