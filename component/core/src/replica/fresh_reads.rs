@@ -20,12 +20,15 @@ use crate::wire::frame::FrameBody;
 
 /// How long a round may take. It allows for one lost probe.
 const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
+/// The same with a bucket. It allows for one lost request, which is repeated only after 4 s.
+const BUCKET_TIMEOUT_MS: u64 = 3 * PROBE_MS as u64;
 /// How long best-effort reads wait for peers, or for a broker whose state the host does not report.
 pub const BEST_EFFORT_MS: u64 = 750;
 const ROUNDS_MAX: usize = 1_024;
 
 struct Round {
     began: Timestamp,
+    timeout_ms: u64,
     inbox: BarrierMark,
     /// How long the probe of the inbox took, once it has returned.
     inbox_ms: Option<u64>,
@@ -62,7 +65,8 @@ impl FreshReads {
 
     /// Returns when a round times out or the probe through the combiner has to be repeated.
     pub fn due(&self) -> Option<Timestamp> {
-        let timeout = self.rounds.values().next()?.began.plus_ms(TIMEOUT_MS);
+        let oldest = self.rounds.values().next()?;
+        let timeout = oldest.began.plus_ms(oldest.timeout_ms);
         Some(self.combiner.due().map_or(timeout, |at| at.min(timeout)))
     }
 
@@ -125,14 +129,16 @@ impl FreshReads {
         if self.rounds.get(&self.last_id).is_none_or(|last| last.inbox != inbox) {
             self.last_id += 1;
             if self.rounds.len() < ROUNDS_MAX {
-                self.rounds.insert(self.last_id, Round { began: now, inbox, inbox_ms: None, combiner: None });
+                let timeout_ms = if node.bucket.is_some() { BUCKET_TIMEOUT_MS } else { TIMEOUT_MS };
+                let round = Round { began: now, timeout_ms, inbox, inbox_ms: None, combiner: None };
+                self.rounds.insert(self.last_id, round);
             }
         }
         self.last_id
     }
 
     fn expire(&mut self, now: Timestamp) {
-        self.rounds.retain(|_, round| now.0.abs_diff(round.began.0) < TIMEOUT_MS);
+        self.rounds.retain(|_, round| now.0.abs_diff(round.began.0) < round.timeout_ms);
     }
 
     /// Finishes the rounds whose probes have returned, and sends the probe through the combiner.
