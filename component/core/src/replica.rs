@@ -7,9 +7,9 @@
 //!
 //! [`Replica`] only routes events to the features, in the right order. Its methods are grouped by
 //! the kind of event: the lifecycle here, frames in `incoming`, timers in `deadlines`, HTTP in
-//! `requests`, `client_writes`, `groups` and `status`, checkpoints and the log in `stored`, a
-//! bucket's log in `bucket`, a shared store in `shared_store`, instance recycling in `recycling`,
-//! and the remaining WIT interfaces in `interfaces`.
+//! `invocations`, `requests`, `client_writes`, `groups` and `status`, checkpoints and the log in
+//! `stored`, a bucket's log in `bucket`, a shared store in `shared_store`, instance recycling in
+//! `recycling`, and the remaining WIT interfaces in `interfaces`.
 
 mod bucket;
 mod client_writes;
@@ -25,6 +25,7 @@ mod idempotency;
 mod import;
 mod incoming;
 mod interfaces;
+mod invocations;
 mod journal;
 mod leases;
 mod node;
@@ -43,13 +44,10 @@ mod triggers;
 mod views;
 mod watches;
 
-use crate::api;
-use crate::api::ApiResponse;
 use crate::config::{Config, ConfigError};
 use crate::dissemination::log_check::LogCheck;
 use crate::effect::{Effects, PublishOutcome, Receipt};
 pub use crate::effect::{Part, Saved};
-use crate::http::{Request, Response};
 use crate::member::AWAKE_PERIOD_MAX_MS;
 use crate::store::Store;
 use crate::time::{Timestamp, Turn};
@@ -350,33 +348,6 @@ impl Replica {
         }
         self.work(turn);
         self.effects(turn)
-    }
-
-    /// Handles an HTTP request and returns the response.
-    pub fn invoke(&mut self, request: &Request, turn: &mut Turn<'_>) -> Response {
-        self.begin(turn);
-        self.node.apply_folds();
-        self.node.store.begin_request();
-        let (mut response, after) = match api::parse(request).and_then(|call| self.handle_call(call, turn)) {
-            Ok(result) => result,
-            Err(error) => (ApiResponse::error(&error), None),
-        };
-        let is_complete = self.node.repair.is_complete() && !response.is_backfilling;
-        if response.etag().is_some_and(|etag| api::if_none_match(&request.headers, etag)) {
-            response = response.not_modified();
-        }
-        if request.is_head() {
-            response.body.clear();
-        }
-        response.headers.extend(response.token.take().map(|token| ("dayfly-context".into(), token.to_text())));
-        response.headers.push(("dayfly-replica".into(), self.node.name.clone()));
-        if !is_complete {
-            response.headers.push(("dayfly-complete".into(), "false".into()));
-        }
-        self.work(turn);
-        self.corrections.make(&mut self.node, &mut self.idempotency, turn.now, turn);
-        let effects = self.effects(turn);
-        Response { status: response.status, headers: response.headers, body: response.body, after, effects }
     }
 
     /// Runs at the start of every call, to detect freezes and broker outages and to advance the TTL

@@ -1,5 +1,5 @@
-//! Checks that grouped and single calls give the same results, and that the frame which a group's
-//! response waits for has all of its writes.
+//! Checks that grouped, pipelined and single calls give the same results, and that the frame which
+//! a group's response waits for has all of its writes.
 
 use dayfly_common::Rng;
 use dayfly_core::http::{Request, Response};
@@ -17,19 +17,22 @@ fn start(name: &str, seed: u64) -> SteppedReplica {
     stepped
 }
 
-fn send_alone(stepped: &mut SteppedReplica, at: u64, call: &Value) -> Value {
+fn to_request(call: &Value) -> Request {
     let text = |value: &Value| value.as_str().expect("this is a string").to_owned();
     let target = text(&call["path"]);
     let (path, query) = target.split_once('?').unwrap_or((&target, ""));
     let headers = call["headers"].as_object().into_iter().flatten();
-    let request = Request {
+    Request {
         method: text(&call["method"]),
         path: path.into(),
         query: query.into(),
         headers: headers.map(|(name, value)| (name.clone(), text(value))).collect(),
         body: call.get("body").map_or_else(Vec::new, |body| body.to_string().into()),
-    };
-    let response = stepped.call(at, |replica, turn| replica.invoke(&request, turn));
+    }
+}
+
+fn send_alone(stepped: &mut SteppedReplica, at: u64, call: &Value) -> Value {
+    let response = stepped.call(at, |replica, turn| replica.invoke(&to_request(call), turn));
     json!([response.status, serde_json::from_slice::<Value>(&response.body).ok()])
 }
 
@@ -113,6 +116,28 @@ fn grouped_and_single_calls_give_the_same_results() {
         }
     }
     assert!(deferred_count > 0 && grouped_count > 5 * deferred_count, "{grouped_count} and {deferred_count}");
+}
+
+#[test]
+fn pipelined_and_single_requests_give_the_same_results() {
+    let mut cut_short = 0;
+    for seed in 0..20 {
+        let (mut rng, mut pipelined, mut single) = (Rng::new(seed), start("a", seed), start("a", seed));
+        for at in (0..8).map(|round| round * 700) {
+            let calls =
+                Vec::from_iter((0..100).map(|_| [random_write, random_read][below(&mut rng, 2) as usize](&mut rng)));
+            let requests = Vec::from_iter(calls.iter().map(to_request));
+            let (replies, _) = pipelined.call(at, |replica, turn| replica.invoke_pipeline(&requests, turn));
+            assert!(!replies.is_empty());
+            // The other requests must have had no effect, so `single` does not get them.
+            cut_short += usize::from(replies.len() < calls.len());
+            for (call, reply) in calls.iter().zip(replies) {
+                let result = json!([reply.status, serde_json::from_slice::<Value>(&reply.body).ok()]);
+                assert_eq!(result, send_alone(&mut single, at, call), "seed {seed}, at {at} ms");
+            }
+        }
+    }
+    assert!(cut_short > 0);
 }
 
 #[test]

@@ -4,6 +4,7 @@
 mod due;
 mod handover;
 mod outage;
+mod pipeline;
 mod polling;
 mod short;
 mod store;
@@ -154,6 +155,8 @@ pub struct Driver<H: Host> {
     backoff: Backoff,
     /// Index of the next step to run in `STEPS`.
     step: usize,
+    /// Whether the current task invokes the first of `requests`.
+    is_serving_queue: bool,
     actions: VecDeque<Action<H>>,
 
     // Values that the component returned from its most recent call.
@@ -230,6 +233,7 @@ impl<H: Host> Driver<H> {
             log_may_be_lost: false,
             backoff: Backoff::default(),
             step: 0,
+            is_serving_queue: false,
             actions: VecDeque::new(),
             next_tick: None,
             serves_anyone: false,

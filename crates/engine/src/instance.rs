@@ -2,6 +2,7 @@
 //! no background activity, and the caller applies the effects.
 
 mod bucket;
+mod pipeline;
 
 use std::fmt;
 
@@ -10,6 +11,7 @@ use dayfly_common::settings::{NATIVE, ProviderSettings, ReplicaSettings, Setting
 use wasmtime::component::{self, Func, TypedFunc};
 use wasmtime::{Engine, Store};
 
+pub(crate) use self::pipeline::WitReply;
 use crate::calls::{Call, CallReply};
 use crate::contract::{self, Config, Effects, Part, Receipt, Request, Response, Saved, Started};
 use crate::guest::InstanceData;
@@ -38,6 +40,8 @@ pub struct Instance {
     send_burst: Option<TypedFunc<(), (Effects,)>>,
     /// The `changes.changed` export, cached on first use.
     changed: Option<TypedFunc<(), (Vec<u64>,)>>,
+    /// The `pipeline.invoke` export, cached on first use.
+    pipeline: Option<Func>,
     /// The `access.check` export, available once keys are set.
     check: Option<Func>,
     /// The `identity.verified` export, available once an identity provider is set.
@@ -112,6 +116,7 @@ impl Instance {
                 overlay: None,
                 send_burst,
                 changed: None,
+                pipeline: None,
                 check: None,
                 provider_verified: None,
                 take_calls: None,

@@ -9,5 +9,6 @@ mod guest;
 mod instance;
 mod memory_limits;
 mod outages;
+mod pipeline;
 mod replica;
 mod watches;

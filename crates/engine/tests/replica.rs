@@ -16,7 +16,7 @@ use crate::guest;
 /// Timeout for expected events, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-fn runtime() -> Runtime {
+pub(crate) fn runtime() -> Runtime {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
     let limits = Limits { instances: 100, ..Limits::default() };
     RUNTIME.get_or_init(|| Runtime::new(&guest::replica_component(), limits).expect("it compiles")).clone()
@@ -137,15 +137,15 @@ fn request(method: &str, path: &str, body: &str) -> Request {
     }
 }
 
-async fn call(replica: &Replica, method: &str, path: &str, body: &str) -> Response {
+pub(crate) async fn call(replica: &Replica, method: &str, path: &str, body: &str) -> Response {
     replica.invoke(request(method, path, body)).await.expect("the replica responds")
 }
 
-async fn increment(replica: &Replica) -> Response {
+pub(crate) async fn increment(replica: &Replica) -> Response {
     call(replica, "POST", "/v1/data/pncounter/visits", r#"{"increment":1}"#).await
 }
 
-fn text(response: &Response) -> String {
+pub(crate) fn text(response: &Response) -> String {
     String::from_utf8_lossy(&response.body).into_owned()
 }
 

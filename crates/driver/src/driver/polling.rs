@@ -27,7 +27,7 @@ pub enum Recency {
 }
 
 pub(super) struct QueuedRequest<R> {
-    request: R,
+    pub(super) request: R,
     recency: Recency,
     is_write: bool,
     /// The first turn after the request's arrival.

@@ -1,19 +1,36 @@
 //! Passes clients' requests to the component, and holds each response until its write is as durable
 //! as the request requires.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use dayfly_common::driving::{Queueing, admit, catching_up, hold};
-use dayfly_common::http::confirm::BrokerWait;
+use dayfly_common::http::confirm::{BrokerWait, Confirmation};
 use dayfly_driver::{Disclosure, awaits_lease};
+use tokio::sync::oneshot;
 
 use super::component::DrivenInstance;
 use super::native::{ConfirmWaiter, QueuedInvocation, ResponseChannel};
 use super::responses::{error_response, no_effects};
+use super::storage::Checkpointer;
 use super::subscription::Watched;
 use super::{EventLoop, LoopExit};
-use crate::contract::Request;
+use crate::contract::{Effects, Request, Response};
+use crate::instance::WitReply;
 use crate::options::Confirm;
+
+/// The most requests in one call of the component.
+const PIPELINE_MAX: usize = 32;
+/// A larger request gains nothing from sharing a call, and would delay the others.
+const PIPELINED_BODY_MAX: usize = 4 << 10;
+
+/// A request that the host has admitted, and that gets a single response.
+struct AdmittedRequest {
+    request: Request,
+    responder: oneshot::Sender<Response>,
+    taken: Option<Arc<AtomicBool>>,
+    confirmation: Confirmation,
+}
 
 impl EventLoop {
     /// Queues a client's request.
@@ -33,84 +50,131 @@ impl EventLoop {
         queueing.ask(driver, invocation, || clock.now());
     }
 
-    pub(super) fn invoke(
-        &mut self,
-        QueuedInvocation { mut request, reply, taken }: QueuedInvocation,
-    ) -> Result<(), LoopExit> {
-        let responder = match reply {
-            ResponseChannel::Once(responder) => responder,
-            ResponseChannel::Saved(outcome) => {
-                // The caller may have dropped its receiver.
-                let _ = outcome.send(self.storage.request_save(&self.component));
-                return Ok(());
+    /// Serves a request, together with those that wait behind it and can share its call.
+    pub(super) fn invoke(&mut self, first: QueuedInvocation) -> Result<(), LoopExit> {
+        let following = self.take_following(&first);
+        let mut admitted = Vec::with_capacity(1 + following.len());
+        for invocation in std::iter::once(first).chain(following) {
+            admitted.extend(self.admit_or_serve(invocation)?);
+        }
+        if admitted.is_empty() {
+            return Ok(());
+        }
+        let (responses, effects) = self.call_component(&admitted)?;
+        self.component.take_after(effects, |component| {
+            let mut admitted = admitted.into_iter();
+            for (response, request) in responses.into_iter().zip(&mut admitted) {
+                request.complete(response, component, &mut self.storage);
             }
+            for request in admitted.rev() {
+                component.driver.put_back(request.into_queued());
+            }
+        });
+        Ok(())
+    }
+
+    fn take_following(&mut self, first: &QueuedInvocation) -> Vec<QueuedInvocation> {
+        let DrivenInstance { driver, instance, clock, .. } = &mut self.component;
+        if !fits_pipeline(first) {
+            return Vec::new();
+        }
+        let mut count = 1;
+        let accepts = |next: &QueuedInvocation| {
+            count += 1;
+            count <= PIPELINE_MAX && fits_pipeline(next) && instance.has_pipeline()
+        };
+        driver.take_following(accepts, clock.now())
+    }
+
+    /// Returns the request if the component must get it, and otherwise serves or rejects it.
+    fn admit_or_serve(&mut self, invocation: QueuedInvocation) -> Result<Option<AdmittedRequest>, LoopExit> {
+        let QueuedInvocation { mut request, reply, taken } = invocation;
+        let DrivenInstance { driver, clock, connection, .. } = &self.component;
+        let route = (&*request.method, &*request.path);
+        // A send fails only if the caller has dropped its receiver.
+        match reply {
+            ResponseChannel::Once(responder) if responder.is_closed() => {}
+            ResponseChannel::Once(responder) => {
+                match admit(driver, &self.confirm_rules, route, &mut request.headers, || clock.now()) {
+                    Ok(confirmation) => return Ok(Some(AdmittedRequest { request, responder, taken, confirmation })),
+                    Err(error) => drop(responder.send(error_response(connection.name(), &error))),
+                }
+            }
+            ResponseChannel::Saved(outcome) => drop(outcome.send(self.storage.request_save(&self.component))),
             ResponseChannel::Changes(subscriber) => {
-                let DrivenInstance { driver, clock, connection, .. } = &self.component;
-                let route = (&*request.method, &*request.path);
                 let admit = || admit(driver, &self.confirm_rules, route, &mut Vec::new(), || clock.now());
                 let watched = match driver.is_polling().then(admit) {
                     Some(Err(error)) => Watched::rejected(error_response(connection.name(), &error)),
                     Some(Ok(_)) | None => self.watches.watch(&mut self.component, &mut self.storage, request)?,
                 };
-                // The caller may have dropped its receiver.
-                let _ = subscriber.send(watched);
-                return Ok(());
+                drop(subscriber.send(watched));
             }
-        };
-        // Skip the request if the client has disconnected, since the response could not be
-        // delivered.
-        if responder.is_closed() {
-            return Ok(());
         }
-        let DrivenInstance { driver, clock, connection, .. } = &self.component;
-        let route = (&*request.method, &*request.path);
-        let confirmation = match admit(driver, &self.confirm_rules, route, &mut request.headers, || clock.now()) {
-            Ok(confirmation) => confirmation,
-            Err(error) => {
-                drop(responder.send(error_response(connection.name(), &error)));
-                return Ok(());
-            }
-        };
-        if let Some(taken) = &taken {
-            taken.store(true, Ordering::SeqCst);
+        Ok(None)
+    }
+
+    /// Returns the responses to the first requests, and the effects of them all.
+    fn call_component(&mut self, admitted: &[AdmittedRequest]) -> Result<(Vec<Response>, Effects), LoopExit> {
+        admitted.iter().for_each(|request| request.set_taken(true));
+        if let [AdmittedRequest { request, .. }] = admitted {
+            let mut response = self.component.instance.invoke(request)?;
+            self.storage.complete_status(request, &mut response);
+            let effects = std::mem::replace(&mut response.effects, no_effects());
+            return Ok((vec![response], effects));
         }
-        let mut response = self.component.instance.invoke(&request)?;
-        self.storage.complete_status(&request, &mut response);
-        let effects = std::mem::replace(&mut response.effects, no_effects());
-        if let Some(queueing) = catching_up(&self.component.driver, response.status, &response.body) {
+        let requests: Vec<&Request> = admitted.iter().map(|admitted| &admitted.request).collect();
+        let (replies, effects) = self.component.instance.invoke_pipeline(&requests)?;
+        Ok((replies.into_iter().map(to_response).collect(), effects))
+    }
+}
+
+impl AdmittedRequest {
+    /// Sends the response, holds it, or queues the request again if it has to wait.
+    fn complete(mut self, response: Response, component: &mut DrivenInstance, storage: &mut Checkpointer) {
+        let clock = component.clock;
+        if let Some(queueing) = catching_up(&component.driver, response.status, &response.body) {
             // The awaited write may be in the inbox.
-            self.component.take(effects);
-            let invocation = QueuedInvocation { request, reply: ResponseChannel::Once(responder), taken };
-            queueing.ask(&mut self.component.driver, invocation, || self.component.clock.now());
-            return Ok(());
+            return queueing.ask(&mut component.driver, self.into_queued(), || clock.now());
         }
-        if awaits_lease(&response.headers, &mut request.headers) {
-            if let Some(taken) = &taken {
-                taken.store(false, Ordering::SeqCst);
-            }
-            self.component.driver.park(
-                QueuedInvocation { request, reply: ResponseChannel::Once(responder), taken },
-                self.component.clock.now(),
-            );
-            self.component.take(effects);
-            return Ok(());
+        if awaits_lease(&response.headers, &mut self.request.headers) {
+            return component.driver.park(self.into_queued(), clock.now());
         }
+        let Self { request, responder, taken, confirmation } = self;
         let wait = if taken.is_some() { confirmation.broker } else { BrokerWait::Never };
         let disclosure =
             confirmation.is_stored.then(|| Disclosure::of(&request.method, &request.path, response.status)).flatten();
-        self.component.take_after(effects, |component| {
-            let reply = match disclosure {
-                Some(disclosure) => self.storage.once_stored(component, responder, disclosure),
-                None => responder,
-            };
-            let DrivenInstance { driver, clock, .. } = component;
-            match (response.after, wait) {
-                (None, _) | (_, BrokerWait::Never) => drop(reply.send(response)),
-                (Some(id), wait) => {
-                    hold(driver, wait, id, ConfirmWaiter::Client { reply, response, wait }, clock.now())
-                }
+        let reply = match disclosure {
+            Some(disclosure) => storage.once_stored(component, responder, disclosure),
+            None => responder,
+        };
+        match (response.after, wait) {
+            (None, _) | (_, BrokerWait::Never) => drop(reply.send(response)),
+            (Some(id), wait) => {
+                hold(&mut component.driver, wait, id, ConfirmWaiter::Client { reply, response, wait }, clock.now())
             }
-        });
-        Ok(())
+        }
     }
+
+    /// Prepares a request that has not been applied for another attempt.
+    fn into_queued(self) -> QueuedInvocation {
+        self.set_taken(false);
+        QueuedInvocation { request: self.request, reply: ResponseChannel::Once(self.responder), taken: self.taken }
+    }
+
+    fn set_taken(&self, is_taken: bool) {
+        if let Some(taken) = &self.taken {
+            taken.store(is_taken, Ordering::SeqCst);
+        }
+    }
+}
+
+/// Returns whether this is a small read or write of one key.
+fn fits_pipeline(QueuedInvocation { request, reply, .. }: &QueuedInvocation) -> bool {
+    matches!(reply, ResponseChannel::Once(_))
+        && request.path.starts_with("/v1/data/")
+        && request.body.len() <= PIPELINED_BODY_MAX
+}
+
+fn to_response(WitReply { status, headers, body, after }: WitReply) -> Response {
+    Response { status, headers, body, after, effects: no_effects() }
 }
