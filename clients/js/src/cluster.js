@@ -100,7 +100,8 @@ export class Cluster {
   /** Puts the session's current token into the headers, and returns it; "" if there is none. */
   attachSession(/** @type {Call} */ call) {
     const { headers, attached } = call;
-    const [token, opaque] = [this.sessionToken(call), call.write ? this.session.opaque : ""];
+    const token = this.sessionToken(call);
+    const opaque = call.write ? this.session.opaque : "";
     if (token) headers.set("dayfly-after", token);
     else if (attached?.token) headers.delete("dayfly-after");
     if (opaque) headers.set("dayfly-context", opaque);

@@ -8,7 +8,8 @@ import { parse } from "./json.js";
 import { LOCAL } from "./local.js";
 import { sendNamed } from "./names.js";
 import { groupsByDefault, isEdgeRuntime } from "./platform.js";
-import { aborted, within } from "./time.js";
+import { allPreferences } from "./preferences.js";
+import { aborted, Deadline } from "./time.js";
 
 /**
  * @typedef {import("./cluster.js").Call} Call
@@ -56,17 +57,21 @@ export class Exchanges {
     // Retries go alone, so that whatever has failed a group cannot fail them too.
     call.mayGroup = false;
     if (!mayGroup) this.#groups.keepOrder(call);
+    const deadline = new Deadline(limitMs, signal);
     try {
-      const sending = mayGroup ? this.#sendGrouped : this.#sendAlone;
-      return await within(limitMs, signal, sending.call(this, url, call, seconds, cancellation));
-    } catch (/** @type {any} */ cause) {
+      if (!mayGroup) return await deadline.race(this.#sendAlone(url, call, seconds, cancellation));
+      let alone;
+      const sendAlone = () => (alone ??= this.#groups.track(this.#sendAlone(url, call, seconds, cancellation)));
+      const reply = await deadline.wait((resolve, reject) => {
+        this.#groups.add({ url, call, seconds, cancellation, sendAlone, resolve, reject });
+      });
+      return reply ? this.#classify(url, call, reply) : await deadline.race(sendAlone());
+    } catch (cause) {
       cancellation.cancel();
       if (isControlFlow(cause)) throw cause;
-      if (signal?.aborted) return { error: aborted(signal), retry: false, inDoubt: true };
-      const code = cause instanceof DayflyError ? cause.code : "unreachable";
-      const reason = cause?.cause?.code;
-      const error = new DayflyError(code, `${url}: ${cause?.cause?.message || reason || cause?.message}`, { cause });
-      return { error, retry: true, inDoubt: !NOT_SENT.includes(reason), isDown: reason === "ECONNREFUSED" };
+      return signal?.aborted ? { error: aborted(signal), retry: false, inDoubt: true } : noResponse(url, cause);
+    } finally {
+      deadline.clear();
     }
   }
 
@@ -82,23 +87,9 @@ export class Exchanges {
    * @param {number} seconds
    * @param {Cancellation} cancellation
    */
-  async #sendGrouped(url, call, seconds, cancellation) {
-    const preferences = { own: ownPreferences(call), shared: hostPreferences(call, seconds) };
-    let alone;
-    const sendAlone = () => (alone ??= this.#groups.track(this.#sendAlone(url, call, seconds, cancellation)));
-    const reply = await this.#groups.add(url, { call, preferences, cancellation, sendAlone });
-    return reply ? this.#classify(url, call, reply) : sendAlone();
-  }
-
-  /**
-   * @param {string} url
-   * @param {Call} call
-   * @param {number} seconds
-   * @param {Cancellation} cancellation
-   */
   #sendAlone(url, call, seconds, cancellation) {
     const { method, headers, body, stream } = call;
-    headers.set("prefer", joined(ownPreferences(call), hostPreferences(call, seconds)));
+    headers.set("prefer", allPreferences(call, seconds));
     /** @type {(request: import("./http.js").Request, as: Call) => Promise<any>} */
     const exchange = async (request, as) => {
       cancellation.check();
@@ -133,22 +124,15 @@ export class Exchanges {
   }
 }
 
+function noResponse(/** @type {string} */ url, /** @type {any} */ cause) {
+  const code = cause instanceof DayflyError ? cause.code : "unreachable";
+  const reason = cause?.cause?.code;
+  const error = new DayflyError(code, `${url}: ${cause?.cause?.message || reason || cause?.message}`, { cause });
+  return { error, retry: true, inDoubt: !NOT_SENT.includes(reason), isDown: reason === "ECONNREFUSED" };
+}
+
 function failure(/** @type {DayflyError} */ error, /** @type {Reply} */ { status, headers }) {
   const failed = status >= 500 && status !== 507;
   const refused = NOT_APPLIED.includes(error.code) || (error.code === "no_replica" && headers.has("retry-after"));
   return { error, headers, retry: failed || status === 429 || status === 408, inDoubt: failed && !refused };
-}
-
-/** Returns the preferences that the replica honours. */
-function ownPreferences(/** @type {Call} */ { prefer, storePercent }) {
-  return joined(prefer || "", storePercent === undefined ? "" : `store-percent=${storePercent}`);
-}
-
-/** Returns the preferences that the host honours, which all calls of a group share. */
-function hostPreferences(/** @type {Call} */ { confirm, outage }, /** @type {number} */ seconds) {
-  return `${confirm ? `confirm=${confirm}, ` : ""}${outage ? `outage=${outage}, ` : ""}wait=${seconds}`;
-}
-
-function joined(/** @type {string} */ first, /** @type {string} */ second) {
-  return first && second ? `${first}, ${second}` : first || second;
 }

@@ -2,15 +2,25 @@
 
 import { DayflyError, isControlFlow } from "./error.js";
 import { Cancellation } from "./http.js";
+import { quote } from "./json.js";
+import { hostPreferences, ownPreferences } from "./preferences.js";
 import { timing } from "./time.js";
 
 /**
  * @typedef {import("./cluster.js").Call} Call
  * @typedef {import("./http.js").Reply} Reply
- * @typedef {{own: string, shared: string}} Preferences
- * @typedef {{call: Call, preferences: Preferences, cancellation: Cancellation, sendAlone: () => unknown}} Offer
- * @typedef {Offer & {resolve: (reply: Reply | undefined) => void, reject: (error: unknown) => void}} Member
- * @typedef {{url: string, members: Member[], size: number}} Group
+ *
+ * @typedef {object} Member An attempt that may share a request.
+ * @property {string} url
+ * @property {Call} call
+ * @property {number} seconds How long the replica may delay its response.
+ * @property {Cancellation} cancellation
+ * @property {() => void} sendAlone
+ * @property {(reply: Reply | undefined) => void} resolve Takes its part of the group's response, or
+ * undefined if it must be sent alone.
+ * @property {(error: unknown) => void} reject
+ *
+ * @typedef {{members: Member[], headers: string, size: number}} Group
  */
 
 const CALLS_MAX = 128;
@@ -19,6 +29,8 @@ const FIRST_CALLS_MAX = 32;
 /** The writes of a group must fit in one frame of the default size. */
 const GROUP_LENGTH_MAX = 24_000;
 const CALL_LENGTH_MAX = 8000;
+/** Bounds the search for a call's group, for example if each call has another access token. */
+const OPEN_GROUPS_MAX = 16;
 /** How long the calls to a server that lacks the route go alone. */
 const UNSUPPORTED_MS = 60_000;
 const CALL_HEADERS = ["idempotency-key", "dayfly-retry", "dayfly-observed"];
@@ -36,13 +48,13 @@ export class Groups {
   #send;
   #parse;
   #isLocal;
-  /** @type {Map<string, Group>} The groups that have not been sent, by what their calls share. */
-  #open = new Map();
+  /** @type {Group[]} The groups that have not been sent, oldest first. */
+  #open = [];
   /** @type {Map<string, number>} Until when a URL gets no groups. */
   #unsupported = new Map();
   #inFlight = 0;
   #sendOpen = () => {
-    for (const key of this.#open.keys()) this.#close(key);
+    while (this.#open.length > 0) this.#close(this.#open[0]);
   };
 
   /**
@@ -56,31 +68,33 @@ export class Groups {
     this.#isLocal = isLocal;
   }
 
-  /**
-   * Returns the call's part of its group's response, or undefined if it must be sent alone.
-   * @param {string} url
-   * @param {Offer} offer
-   * @returns {Promise<Reply | undefined> | undefined}
-   */
-  add(url, { call, preferences, cancellation, sendAlone }) {
-    if (this.#unsupported.size > 0 && timing.now() < (this.#unsupported.get(url) ?? 0)) return undefined;
-    const key = keyOf(url, call, preferences);
-    if (!this.#open.has(key)) this.keepOrder(call);
-    if (this.#open.size === 0) this.#schedule();
-    const group = this.#open.get(key) ?? { url, members: [], size: 0 };
-    this.#open.set(key, group);
-    return new Promise((resolve, reject) => {
-      group.members.push({ call, preferences, cancellation, sendAlone, resolve, reject });
-      group.size += lengthOf(call);
-      const callsMax = this.#inFlight === 0 && !this.#isLocal ? FIRST_CALLS_MAX : CALLS_MAX;
-      if (group.members.length >= callsMax || group.size > GROUP_LENGTH_MAX) this.#close(key);
-    });
+  add(/** @type {Member} */ member) {
+    const { url, call } = member;
+    if (this.#unsupported.size > 0 && timing.now() < (this.#unsupported.get(url) ?? 0))
+      return member.resolve(undefined);
+    const group = this.#groupFor(member);
+    group.members.push(member);
+    group.size += lengthOf(call);
+    const callsMax = this.#inFlight === 0 && !this.#isLocal ? FIRST_CALLS_MAX : CALLS_MAX;
+    if (group.members.length >= callsMax || group.size > GROUP_LENGTH_MAX) this.#close(group);
+  }
+
+  /** @returns {Group} */
+  #groupFor(/** @type {Member} */ member) {
+    const headers = sharedHeaders(member.call);
+    for (const group of this.#open) if (group.headers === headers && areAlike(group.members[0], member)) return group;
+    this.keepOrder(member.call);
+    if (this.#open.length === OPEN_GROUPS_MAX) this.#close(this.#open[0]);
+    if (this.#open.length === 0) this.#schedule();
+    const group = { members: [], headers, size: 0 };
+    this.#open.push(group);
+    return group;
   }
 
   /** Sends the writes that `call` would overtake, because a replica in this process applies them in order. */
   keepOrder(/** @type {Call} */ call) {
     if (!this.#isLocal || !call.write) return;
-    for (const [key, { members }] of this.#open) if (members[0].call.write) this.#close(key);
+    for (const group of this.#open.filter(({ members }) => members[0].call.write)) this.#close(group);
   }
 
   /**
@@ -106,22 +120,22 @@ export class Groups {
     else Promise.resolve().then(this.#sendOpen);
   }
 
-  #close(/** @type {string} */ key) {
-    const { url, members: all } = /** @type {Group} */ (this.#open.get(key));
-    this.#open.delete(key);
-    const members = all.filter(({ cancellation }) => !cancellation.isCancelled);
+  #close(/** @type {Group} */ group) {
+    this.#open.splice(this.#open.indexOf(group), 1);
+    const members = group.members.filter(({ cancellation }) => !cancellation.isCancelled);
     // A remote call continues in its own asynchronous context, and a local one keeps its place.
     if (members.length === 1 && this.#isLocal) members[0].sendAlone();
     if (members.length <= 1) return members[0]?.resolve(undefined);
-    this.track(this.#exchange(url, members)).then(
-      (replies) => members.forEach(({ resolve }, index) => resolve(replies[index])),
+    this.track(this.#exchange(members)).then(
+      (replies) => members.forEach((member, index) => member.resolve(replies[index])),
       // A framework must interrupt each call in that call's own context.
-      (error) => members.forEach(({ resolve, reject }) => (isControlFlow(error) ? resolve(undefined) : reject(error))),
+      (error) => members.forEach((member) => (isControlFlow(error) ? member.resolve(undefined) : member.reject(error))),
     );
   }
 
   /** @returns {Promise<(Reply | undefined)[]>} */
-  async #exchange(/** @type {string} */ url, /** @type {Member[]} */ members) {
+  async #exchange(/** @type {Member[]} */ members) {
+    const { url } = members[0];
     const reply = await this.#send(url, toRequest(members), cancellationOf(members));
     const { status, headers, text = "" } = reply;
     if (status >= 500 || status === 429 || status === 408) return members.map(() => reply);
@@ -149,30 +163,45 @@ function lengthOf(/** @type {Call} */ { path, body = "" }) {
   return path.length + body.length;
 }
 
-function keyOf(/** @type {string} */ url, /** @type {Call} */ call, /** @type {Preferences} */ { shared }) {
-  // The session token of an urgent call may lack some writes.
-  let key = `${url} ${call.write ? "w" : "r"}${call.isUrgent ? "u" : ""} ${shared}`;
-  for (const name of call.headers.keys()) if (!UNSHARED_HEADERS.has(name)) key += `\n${name}:${call.headers.get(name)}`;
-  return key;
+function sharedHeaders(/** @type {Call} */ { headers }) {
+  let text = "";
+  for (const name of headers.keys()) if (!UNSHARED_HEADERS.has(name)) text += `\n${name}:${headers.get(name)}`;
+  return text;
+}
+
+function areAlike(/** @type {Member} */ one, /** @type {Member} */ other) {
+  return (
+    one.url === other.url &&
+    one.seconds === other.seconds &&
+    one.call.write === other.call.write &&
+    one.call.confirm === other.call.confirm &&
+    one.call.outage === other.call.outage &&
+    // The session token of an urgent call may lack some writes.
+    one.call.isUrgent === other.call.isUrgent
+  );
 }
 
 /** @returns {import("./http.js").Request} */
 function toRequest(/** @type {Member[]} */ members) {
-  const { call, preferences } = members[members.length - 1];
-  const headers = new Map(call.headers).set("content-type", "application/json").set("prefer", preferences.shared);
+  const { call, seconds } = members[members.length - 1];
+  const headers = new Map(call.headers).set("content-type", "application/json");
+  headers.set("prefer", hostPreferences(call, seconds));
   for (const name of CALL_HEADERS) headers.delete(name);
   const path = call.write ? "/v1/group/writes" : "/v1/group/reads";
   return { method: "POST", path, headers, body: `[${members.map(encode).join()}]` };
 }
 
 /** Keeps the text of the body, so that an idempotency key names the same request in a retry. */
-function encode(/** @type {Member} */ { call: { method, path, headers, body }, preferences }) {
-  let own = preferences.own && `"prefer":"${preferences.own}"`;
+function encode(/** @type {Member} */ { call }) {
+  const { method, path, headers, body } = call;
+  const preferences = ownPreferences(call);
+  let own = preferences && `"prefer":"${preferences}"`;
   for (const name of CALL_HEADERS) {
-    if (headers.has(name)) own += `${own && ","}"${name}":${JSON.stringify(headers.get(name))}`;
+    const value = headers.get(name);
+    if (value !== undefined) own += `${own && ","}"${name}":${quote(value)}`;
   }
   const rest = (own && `,"headers":{${own}}`) + (body === undefined ? "" : `,"body":${body}`);
-  return `{"method":"${method}","path":${JSON.stringify(path)}${rest}}`;
+  return `{"method":"${method}","path":${quote(path)}${rest}}`;
 }
 
 /** Returns a cancellation that takes effect once all members have been cancelled. */

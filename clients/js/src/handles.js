@@ -73,7 +73,7 @@ class Handle {
     if (options?.expiresIn === undefined && options?.expiresAt === undefined) {
       throw new TypeError("expire needs the option expiresIn or expiresAt, as in {expiresIn: 60}");
     }
-    return (await this._post("expire", target, options))?.exists;
+    return (await this._post("expire", target, options)).json?.exists;
   }
 
   _watch(parameters, pick, options = {}) {
@@ -90,7 +90,7 @@ class Handle {
     return readWhole(this.#transport, this.#path, parameters, options);
   }
 
-  /** Sends an operation, and returns the body of the response. */
+  /** Sends an operation, and returns the response. */
   _post(operation, argument, options) {
     checkOptions(options, UPDATE_OPTIONS);
     if (argument === undefined) throw new TypeError(`${operation} needs a value`);
@@ -100,13 +100,13 @@ class Handle {
   }
 
   /** Sends an operation in the format of the HTTP API, with options that have been checked. */
-  async _send(body, options) {
+  _send(body, options) {
     const prefer = options.minimal && "return=minimal";
-    return (await this.#transport.send({ method: "POST", path: this.#path, body, write: true, prefer }, options)).json;
+    return this.#transport.send({ method: "POST", path: this.#path, body, write: true, prefer }, options);
   }
 
   async _write(operation, argument, options = {}) {
-    const json = await this._post(operation, argument, options);
+    const { json } = await this._post(operation, argument, options);
     try {
       const { signal, deadlineMs } = options;
       if (json?.next) await readRest(this.#transport, this.#path, json, {}, { signal, deadlineMs, fresh: false });

@@ -7,6 +7,8 @@ const NUMBER = /^-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?$/;
 const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{}]|[\w.+-]+/g;
 /** V8 scans for this ten times as fast as for the same pattern with a quantifier. */
 const SIXTEEN_DIGITS = new RegExp("\\d".repeat(16));
+/** Matches printable ASCII without quotes and backslashes. */
+const UNESCAPED = /^[ !#-[\]-~]*$/;
 /** The server's nesting limit. Enforcing it here also catches cyclic values. */
 const DEPTH_MAX = 64;
 
@@ -58,12 +60,16 @@ export function stringify(value) {
   return write(value, 0);
 }
 
+/** Serializes a string. For a short one without escapes, this is much faster than `JSON.stringify`. */
+export function quote(/** @type {string} */ text) {
+  return UNESCAPED.test(text) ? `"${text}"` : JSON.stringify(text);
+}
+
 function write(value, depth) {
   if (depth > DEPTH_MAX) throw new TypeError(`the value is cyclic or nested more than ${DEPTH_MAX} levels deep`);
+  if (typeof value === "string") return quote(value);
+  if (value === null || typeof value === "boolean" || Number.isFinite(value)) return `${value}`;
   if (typeof value === "bigint" || value instanceof JsonNumber) return String(value);
-  if (value === null || typeof value === "string" || typeof value === "boolean" || Number.isFinite(value)) {
-    return JSON.stringify(value);
-  }
   if (typeof value?.toJSON === "function") return write(value.toJSON(), depth + 1);
   if (Array.isArray(value)) return `[${Array.from(value, (item) => write(item, depth + 1)).join()}]`;
   if (Object.prototype.toString.call(value) !== "[object Object]") {
@@ -72,7 +78,7 @@ function write(value, depth) {
   let members = "";
   for (const name of Object.keys(value)) {
     const item = value[name];
-    if (item !== undefined) members += `${members && ","}${JSON.stringify(name)}:${write(item, depth + 1)}`;
+    if (item !== undefined) members += `${members && ","}${quote(name)}:${write(item, depth + 1)}`;
   }
   return `{${members}}`;
 }

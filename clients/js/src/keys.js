@@ -20,7 +20,8 @@ export class KeySource {
   take() {
     let last = this.#idle.pop();
     if (last && Math.abs(Date.now() - last.at) > IDLE_MAX_MS) [last, this.#idle] = [undefined, []];
-    const [id, number] = last ? [last.id, last.number + 1] : [randomId(), 1];
+    const id = last?.id ?? randomId();
+    const number = (last?.number ?? 0) + 1;
     return { key: `${SEQUENCED}${id}:${number}`, release: () => void this.#idle.push({ id, number, at: Date.now() }) };
   }
 }

@@ -75,12 +75,13 @@ export class Limiter {
    * if a fixed window is already full, so only a flood of such hits needs the read, to avoid writes.
    */
   #mustReadFirst(/** @type {string} */ key, /** @type {number} */ cost, /** @type {ReadOptions} */ { fresh }) {
-    return !this.#isFixed || cost > 1 || (fresh ?? this.#isFresh) || Date.now() < (this.#fullUntil.get(key) ?? 0);
+    if (!this.#isFixed || cost > 1 || (fresh ?? this.#isFresh)) return true;
+    return this.#fullUntil.size > 0 && Date.now() < (this.#fullUntil.get(key) ?? 0);
   }
 
   #noteIfFull(/** @type {string} */ key, /** @type {LimitDecision} */ decision) {
     if (this.#isFixed && decision.remaining === 0) this.#fullUntil.set(key, decision.resetAt);
-    else this.#fullUntil.delete(key);
+    else if (this.#fullUntil.size > 0) this.#fullUntil.delete(key);
     if (this.#fullUntil.size > FULL_KEYS_MAX) this.#fullUntil.delete(this.#fullUntil.keys().next().value);
     return decision;
   }

@@ -28,8 +28,8 @@ export class OutageDetector {
   }
 
   get isKnown() {
-    const hasLasted = this.#lastAt - this.#firstAt >= OPEN_AFTER_MS && timing.now() - this.#lastAt < MEMORY_MS;
-    return this.#failed.size === this.#urlCount && hasLasted;
+    if (this.#failed.size < this.#urlCount) return false;
+    return this.#lastAt - this.#firstAt >= OPEN_AFTER_MS && timing.now() - this.#lastAt < MEMORY_MS;
   }
 
   /** Records the result of an attempt. `error` is absent if it succeeded. */

@@ -73,7 +73,8 @@ class Retries {
 
   async run() {
     for (let isLast = false; ;) {
-      const [index, attempt] = [this.#index, await this.#attempt()];
+      const index = this.#index;
+      const attempt = await this.#attempt();
       if (!attempt.result.error) return this.#succeed(attempt);
       this.#noteFailure(attempt);
       if (this.#dropUnsupportedOption()) continue;
@@ -94,7 +95,9 @@ class Retries {
 
   /** @returns {Promise<Attempt>} */
   async #attempt() {
-    const [cluster, call, { signal }] = [this.#cluster, this.#call, this.#options];
+    const cluster = this.#cluster;
+    const call = this.#call;
+    const { signal } = this.#options;
     const isWatch = call.stream || call.until || call.poll;
     const authorizing = isWatch ? this.#authorizeWatch() : cluster.authorize(call.headers, this.#leftMs(), signal);
     if (authorizing) await authorizing;

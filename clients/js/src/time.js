@@ -13,27 +13,63 @@ export const timing = {
   },
 };
 
-/**
- * Applies a timeout and an abort signal to a promise. Races them because some `fetch`
- * implementations ignore their signal.
- */
-export function within(ms, signal, promise) {
-  return new Promise((resolve, reject) => {
-    const finish = (/** @type {(outcome: any) => void} */ settle, /** @type {unknown} */ outcome) => {
-      cancelTimer();
-      signal?.removeEventListener("abort", abort);
-      settle(outcome);
+/** A timeout and an abort signal, which apply to one wait at a time until `clear`. */
+export class Deadline {
+  #signal;
+  #cancelTimer;
+  #interrupt;
+  /** @type {DayflyError | undefined} */
+  #error;
+  /** @type {((error: DayflyError) => void) | undefined} */
+  #reject;
+
+  constructor(/** @type {number} */ ms, /** @type {AbortSignal | undefined} */ signal) {
+    this.#signal = signal;
+    this.#interrupt = () => {
+      this.#error = signal?.aborted ? aborted(signal) : timedOut(ms);
+      this.#reject?.(this.#error);
     };
-    const expire = () => finish(reject, new DayflyError("timeout", `no response within ${Math.round(ms)} ms`));
-    const abort = () => finish(reject, aborted(signal));
-    const cancelTimer = timing.startTimer(expire, Math.min(ms, TIMER_MAX_MS));
-    signal?.addEventListener("abort", abort);
-    if (signal?.aborted) abort();
-    Promise.resolve(promise).then(
-      (value) => finish(resolve, value),
-      (error) => finish(reject, error),
-    );
-  });
+    this.#cancelTimer = timing.startTimer(this.#interrupt, Math.min(ms, TIMER_MAX_MS));
+    signal?.addEventListener("abort", this.#interrupt);
+    if (signal?.aborted) this.#interrupt();
+  }
+
+  /**
+   * Works like `new Promise(start)`, but rejects at the deadline.
+   * @param {(resolve: (value: any) => void, reject: (error: unknown) => void) => void} start
+   * @returns {Promise<any>}
+   */
+  wait(start) {
+    return new Promise((resolve, reject) => {
+      this.#reject = reject;
+      if (this.#error) reject(this.#error);
+      start(resolve, reject);
+    });
+  }
+
+  /** Waits for a promise until the deadline, because some `fetch` implementations ignore their signal. */
+  race(/** @type {unknown} */ promise) {
+    return this.wait((resolve, reject) => Promise.resolve(promise).then(resolve, reject));
+  }
+
+  clear() {
+    this.#cancelTimer();
+    this.#signal?.removeEventListener("abort", this.#interrupt);
+  }
+}
+
+/** Applies a timeout and an abort signal to a promise. */
+export async function within(ms, signal, promise) {
+  const deadline = new Deadline(ms, signal);
+  try {
+    return await deadline.race(promise);
+  } finally {
+    deadline.clear();
+  }
+}
+
+function timedOut(/** @type {number} */ ms) {
+  return new DayflyError("timeout", `no response within ${Math.round(ms)} ms`);
 }
 
 /** Resolves after `ms`, or early and without an error if the signal aborts. */

@@ -37,7 +37,7 @@ export class FixedWindow {
   /** @returns {Promise<Addition>} */
   async add(/** @type {number} */ cost, /** @type {CallOptions} */ options = {}) {
     const operation = { expires_in: this.windowMs / 1000, increment: cost, ttl_if_none: true };
-    const json = await this.handle._send(operation, options);
+    const { json } = await this.handle._send(operation, options);
     // The response to a retry has no value if the window has ended since the first attempt.
     const endsAt = json.expires_at ?? Date.now();
     return { slots: [{ count: Math.max(cost, Number(json.value)), endsAt }], endsAt };
