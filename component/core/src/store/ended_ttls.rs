@@ -164,6 +164,11 @@ impl Store {
         }
     }
 
+    /// Returns whether the deletion of one of this counter's TTLs is remembered.
+    pub(super) fn has_ended_ttl(&self, counter: &Cell) -> bool {
+        !self.ended_ttls.ended.is_empty() && self.ended_ttls.ended.get(&scope_of(counter, &[])).is_some()
+    }
+
     /// Returns whether the lifetime that began at `born` is known to have been deleted.
     pub fn has_seen_deleted(&self, cell: &Cell, element: &[u8], born: Timestamp) -> bool {
         let item = scope_of(cell, element);

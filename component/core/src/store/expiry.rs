@@ -70,6 +70,8 @@ pub(super) struct Deadlines {
     earliest_added: Option<Timestamp>,
     /// Items with a TTL whose entries have changed since the last call to `take_changed_items`.
     changed: BTreeSet<ItemKey>,
+    /// Set while a write changes a total under a sole TTL, which can need no correction.
+    pub ignores_values: bool,
 }
 
 impl Store {
@@ -106,6 +108,11 @@ impl Store {
     /// once the whole cluster has been upgraded.
     pub fn has_ttls_with_generations(&self) -> bool {
         self.deadlines.with_generations > 0
+    }
+
+    /// Returns whether no collection has moved this TTL metadata in the index.
+    pub(super) fn is_indexed_by_deadline(&self, EntryRef(slot): EntryRef) -> bool {
+        !self.deadlines.outlived.contains(&slot) && !self.deadlines.emptied.contains_key(&slot)
     }
 
     pub(super) fn has_passed_deadlines(&self) -> bool {
@@ -302,6 +309,7 @@ impl Store {
     pub(super) fn note_item_change(&mut self, cell: u32, payload: &[u8]) {
         let cell = self.cell_at(CellRef(cell));
         if cell.has_value()
+            && !self.deadlines.ignores_values
             && let Some(expiry_entries) = self.find(&cell.expiry())
         {
             self.mark_changed((cell.base(), cell.leaf.element(payload).to_vec()), expiry_entries);

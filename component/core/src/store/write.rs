@@ -1,6 +1,8 @@
 //! Local transactions, which apply all writes of a request atomically and track the delta to send
 //! to peers.
 
+mod renewal;
+
 use std::collections::BTreeSet;
 
 use crate::ids::clock::Stamp;

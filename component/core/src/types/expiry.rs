@@ -104,7 +104,10 @@ pub fn item_deadline(store: &Store, cell: &Cell, element: &[u8]) -> Option<Times
     if !has_expiry_entries(store, cell) {
         return None;
     }
-    deadline_of(store, &store.item(cell, element), (cell, element))
+    match store.sole_ttl(cell) {
+        Some(sole) => Some(sole.expiry.at),
+        None => deadline_of(store, &store.item(cell, element), (cell, element)),
+    }
 }
 
 fn deadline_of(store: &Store, item: &TtlItem<'_>, (cell, element): (&Cell, &[u8])) -> Option<Timestamp> {
@@ -176,6 +179,11 @@ pub fn write_item(
     apply: impl FnOnce(&mut Write<'_>, &Cell, bool) -> Result<(), RequestError>,
 ) -> Result<(), RequestError> {
     let store = write.store();
+    if ttl.is_none_or(TtlSpec::is_if_none)
+        && let Some(sole) = store.sole_ttl(cell)
+    {
+        return write.continue_ttl(cell, sole, |write, cell| apply(write, cell, false));
+    }
     let (item, now) = (store.item(cell, element), store.now());
     let ttl = ttl.filter(|ttl| !ttl.is_if_none() || deadline_of(store, &item, (cell, element)).is_none());
     let has_spans = store.ttl_format == TtlFormat::Generations || item.has_spans();

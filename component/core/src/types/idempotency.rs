@@ -137,8 +137,8 @@ impl IdempotencyKey {
     /// Returns this client's records with lower sequence numbers, which this write replaces.
     /// Excludes requests that were applied more than once, since deduplication still needs their
     /// records.
-    fn replaced_records(&self, store: &Store) -> Vec<EntryRef> {
-        let (own, records) = (self.sequence_number(), self.records_of_client(store));
+    fn replaced_records(&self, records: &[(u64, EntryRef)]) -> Vec<EntryRef> {
+        let own = self.sequence_number();
         let keys = records.chunk_by(|one, other| one.0 == other.0);
         keys.filter(|same| same.len() == 1 && Some(same[0].0) < own).map(|same| same[0].1).collect()
     }
@@ -222,14 +222,16 @@ impl IdempotencyKey {
                 return Err(RequestError::KeysFull);
             }
         }
-        let replaced = self.replaced_records(store);
+        let records = self.records_of_client(store);
+        let replaced = self.replaced_records(&records);
         if is_removal || kind == IdempotencyKeyKind::Caller {
             write.lift_limit();
         }
         if let [former] = replaced[..]
             && write.store().sequenced_key_bytes() + payload.len() <= retention.sequenced_bytes
         {
-            return Ok(write.replace_entry(former, &request::cell(), &payload)?);
+            let replace = if records.len() == 1 { Write::renew_entry } else { Write::replace_entry };
+            return Ok(replace(write, former, &request::cell(), &payload)?);
         }
         write.drop_entries(replaced);
         if kind == IdempotencyKeyKind::Sequenced {

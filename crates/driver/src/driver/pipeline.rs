@@ -6,7 +6,7 @@ use crate::host::{Host, Now};
 
 impl<H: Host> Driver<H> {
     /// Takes the requests that are queued behind that of the current `Task::Invoke`, while
-    /// `accepts` returns true. It takes none if each needs a decision of its own: in an outage, in
+    /// `accepts` returns true. It takes none if each needs a separate decision: in an outage, in
     /// a short invocation, or at a polling replica.
     pub fn take_following(&mut self, mut accepts: impl FnMut(&H::Request) -> bool, now: Now) -> Vec<H::Request> {
         if !self.is_serving_queue || self.is_polling() || self.is_short() || self.is_broker_away(now) {

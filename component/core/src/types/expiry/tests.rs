@@ -7,6 +7,7 @@ use super::*;
 use crate::ids::dot::{Seq, WriterId};
 use crate::ids::intervals::DotSet;
 use crate::ids::observed::ObservedContext;
+use crate::types::operation::Operation;
 use crate::types::test_replica::TestReplica;
 use crate::wire::chunk::Chunk;
 
@@ -26,6 +27,42 @@ fn run(replica: &mut TestReplica, data_type: DataType, operation: &str) {
 fn writer_chunk(replica: &TestReplica, writer: u128) -> Chunk {
     let writer = WriterId(writer);
     replica.store.extract(&DotSet::from_iter([(writer, replica.store.seen(writer).unwrap().into_owned())]))
+}
+
+#[test]
+fn counter_has_a_sole_ttl_only_until_a_race_or_its_deadline() {
+    let hit = |replica: &mut TestReplica| {
+        run(replica, DataType::PnCounter, r#"{"increment":1,"expires_in":10,"ttl_if_none":true}"#)
+    };
+    let cell = Cell::of_key("key", DataType::PnCounter);
+    let sole_deadline = |replica: &TestReplica| replica.store.sole_ttl(&cell).map(|ttl| ttl.expiry.at.0 - START);
+    let (mut first, mut second) = (at(TestReplica::new(1), 0), at(TestReplica::new(2), 1_000));
+    hit(&mut first);
+    second.merge_from(&first);
+    hit(&mut second);
+    assert_eq!(sole_deadline(&second), Some(10_000));
+    hit(&mut first);
+    second.merge_from(&first);
+    assert_eq!(sole_deadline(&second), None);
+    assert_eq!(second.read(DataType::PnCounter).as_deref(), Some("3"));
+    assert_eq!(at(second, 10_000).read(DataType::PnCounter), None);
+    assert_eq!(sole_deadline(&at(first, 10_000)), None);
+}
+
+#[test]
+fn increments_under_a_sole_ttl_roll_back() {
+    let mut replica = at(TestReplica::new(1), 0);
+    run(&mut replica, DataType::PnCounter, r#"{"increment":1,"expires_in":10}"#);
+    let before = writer_chunk(&replica, 1);
+    for writer in [1, 2] {
+        let mut write = Write::begin(&mut replica.store, WriterId(writer), usize::MAX);
+        for _ in 0..2 {
+            crate::types::apply(&mut write, "key", DataType::PnCounter, &Operation::Increment(1), Stamp(9)).unwrap();
+        }
+        drop(write);
+        replica.store.assert_invariants();
+        assert_eq!(writer_chunk(&replica, 1), before);
+    }
 }
 
 #[test]
