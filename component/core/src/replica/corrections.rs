@@ -18,7 +18,7 @@ use super::node::Node;
 use crate::ids::dot::Dot;
 use crate::store::{ItemKey, TtlFormat};
 use crate::time::{Timestamp, Turn};
-use crate::types::expiry::Uncovered;
+use crate::types::expiry::{Fallback, Uncovered};
 use crate::types::{counter, key_expiry};
 use crate::values::cell::Cell;
 use crate::values::payload::baseline::Baseline;
@@ -110,10 +110,7 @@ impl Corrections {
         ended_ttls.extend(orphaned.iter().flat_map(|it| node.store.orphaned_ttl(it)));
         let may_subtract = node.members.member_lacking(Formats::WITH_OBSERVED, turn.now).is_none();
         idempotency.cancel_planned(node, turn);
-        if !ended_ttls.is_empty() {
-            let writer = node.own_writer(turn);
-            node.drop_entries(writer, &ended_ttls, turn);
-        }
+        end_ttls(node, &ended_ttls, turn);
         for (cell, baseline, tries) in totals {
             if !may_subtract || !node.store.lacks_baseline(&cell, baseline) {
                 continue;
@@ -140,4 +137,18 @@ impl Corrections {
             node.flush(turn);
         }
     }
+}
+
+/// Removes the expiry entries `ended`. The values that were written under them keep a deadline.
+fn end_ttls(node: &mut Node, ended: &[Dot], turn: &mut Turn<'_>) {
+    if ended.is_empty() {
+        return;
+    }
+    if node.ttl_format(turn.now) == TtlFormat::Generations {
+        for fallback in Fallback::all(&node.store, ended) {
+            node.correct(|write| fallback.write(write), turn);
+        }
+    }
+    let writer = node.own_writer(turn);
+    node.drop_entries(writer, ended, turn);
 }

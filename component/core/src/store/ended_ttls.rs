@@ -96,7 +96,7 @@ fn scope_of(cell: &Cell, element: &[u8]) -> TtlScope {
 }
 
 fn lifetime_of<'l>(lifetimes: &'l [Lifetime], entry: &ExpiryEntry) -> Option<&'l Lifetime> {
-    lifetimes.iter().find(|it| it.includes(entry.span.born))
+    lifetimes.iter().rfind(|it| it.includes(entry.span.born))
 }
 
 impl Store {
@@ -215,6 +215,9 @@ impl Store {
     pub fn take_ended_ttls(&mut self, is_consistent: bool) -> Vec<Dot> {
         let mut dots = Vec::new();
         while let Some((item, is_unaware)) = self.ended_ttls.to_check.pop_first() {
+            if self.has_only_windows(&item) {
+                continue;
+            }
             dots.extend(self.deleted_entries(&item));
             *self.ended_ttls.deferred.entry(item).or_default() |= is_unaware;
         }
@@ -229,6 +232,10 @@ impl Store {
             self.end_ttl(item, ttl);
         }
         dots
+    }
+
+    fn has_only_windows(&self, (cell, element): &ItemKey) -> bool {
+        cell.leaf.is_counter() && self.item(cell, element).has_only_windows()
     }
 
     /// Returns the item's expiry entries whose TTL was deleted and has met newer data.

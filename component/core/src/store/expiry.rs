@@ -167,6 +167,8 @@ impl Store {
                 }
                 entries.extend(values);
             }
+            entries.extend(item.values_past_fallback(horizon));
+            kept.extend(item.fallbacks().map(|(entry, _)| (*entry, self.now())));
             for entry in item.void_metadata(horizon) {
                 if self.is_left_over(entry, horizon) { entries.push(entry) } else { kept.push((entry, self.now())) }
             }

@@ -4,7 +4,8 @@
 //! divide time into *lifetimes*, each from a first write to a deadline, and every entry belongs to
 //! at most one lifetime. A *cover* is a metadata entry that explicitly assigns entries to a
 //! lifetime. All of this is a function of the replicated state. If a late TTL extension makes two
-//! lifetimes overlap, the join alone merges them, and hidden entries become visible again.
+//! lifetimes overlap, the join alone merges them, and hidden entries become visible again. Only a
+//! counter's windows never merge (`windows.rs`).
 //!
 //! The first of these that exists determines an entry's lifetime:
 //!
@@ -16,12 +17,15 @@
 //! A weak cover, which a replica adds without a client write, overrides rules 2 to 4 if its
 //! lifetime is earlier.
 //!
-//! Any other entry was written without knowledge of a TTL, and does not expire.
+//! Any other entry does not expire, unless it has a fallback deadline (`fallbacks.rs`).
 //!
 //! A *conditional* expiry entry, which `expire` writes, applies while a value that it was set on is
 //! live, or while another write continues the lifetime with the same start. Otherwise it is *void*.
 //!
 //! Entries that have expired with their whole key (`key_lifetime.rs`) are treated as removed.
+
+mod fallbacks;
+mod windows;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -62,6 +66,7 @@ pub(super) struct ExpiryEntry {
     /// have the same start only by coincidence.
     is_void: bool,
     has_span: bool,
+    is_window: bool,
     /// For an `ivar`, the timestamp of the value that was written together with this expiry entry.
     pub claim: Option<Stamp>,
 }
@@ -83,7 +88,7 @@ impl TtlMetadata {
         let (mut lifetimes, mut void) = (Vec::<Lifetime>::new(), Vec::new());
         for &expiry_entry in &self.expiry_entries {
             let born = expiry_entry.span.born;
-            let joined = lifetimes.last().filter(|last| last.includes(born));
+            let joined = lifetimes.last().filter(|last| last.merges_with(&expiry_entry));
             let is_continued = joined.is_some_and(|last| last.expiry_entries.iter().any(|it| it.span.born == born));
             let index = lifetimes.len() - usize::from(joined.is_some());
             let mut lacks_value = || !is_continued && !has_value(born, &lifetimes[..index]);
@@ -91,6 +96,7 @@ impl TtlMetadata {
                 void.push(Lifetime::of(expiry_entry));
             } else if let Some(last) = lifetimes.get_mut(index) {
                 last.add(expiry_entry);
+                windows::merge_into_last(&mut lifetimes);
             } else {
                 lifetimes.push(Lifetime::of(expiry_entry));
             }
@@ -151,7 +157,7 @@ pub struct TtlItem<'s> {
     /// the original one (generation 0).
     cell: Cell,
     element: &'s [u8],
-    /// The item's lifetimes in chronological order. They do not overlap.
+    /// The item's lifetimes in order of their start.
     lifetimes: Vec<Lifetime>,
     /// The void expiry entries. They are kept until their deadline, since a value may yet arrive.
     void: Vec<Lifetime>,
@@ -259,7 +265,7 @@ impl Store {
         let covers = metadata.covers;
         let mut covered = BTreeMap::new();
         for (_, Cover { time, is_weak, dots, .. }) in covers.iter().filter(|(_, cover)| !cover.is_marker()) {
-            let Some(index) = lifetimes.iter().position(|lifetime| lifetime.includes(*time)) else { continue };
+            let Some(index) = lifetimes.iter().rposition(|lifetime| lifetime.includes(*time)) else { continue };
             for dot in dots {
                 let known = covered.entry((*is_weak, *dot)).or_insert(index);
                 *known = if *is_weak { index.min(*known) } else { index.max(*known) };
@@ -325,7 +331,7 @@ impl Store {
     }
 
     fn expiry_entry(&self, cell: &Cell, entry: EntryRef, expiry: Expiry, span: Option<LifetimeSpan>) -> ExpiryEntry {
-        let dot = self.dot(entry);
+        let (dot, is_conditional) = (self.dot(entry), is_conditional(self.payload(entry)));
         let claims = (cell.leaf == DataType::IVar).then(|| self.find(cell)).flatten().into_iter();
         let mut claims = claims.flat_map(|found| self.entries(found)).filter(|claim| precedes(self.dot(*claim), dot));
         let claim = claims.next_back().map(|claim| Stamp::of_payload(self.payload(claim)));
@@ -335,7 +341,8 @@ impl Store {
             expiry,
             span: span.unwrap_or_else(|| inferred_span(dot.writer, expiry)),
             has_span: span.is_some(),
-            is_conditional: is_conditional(self.payload(entry)),
+            is_conditional,
+            is_window: !is_conditional && span.is_some() && windows::is_window(cell, expiry),
             is_void: false,
             claim,
         }
@@ -379,12 +386,20 @@ impl TtlItem<'_> {
     /// Returns the lifetime that a new write would belong to, or `None` if the item has no TTL or
     /// has expired.
     pub fn current(&self) -> Option<&Lifetime> {
-        self.lifetimes.last().filter(|last| !last.has_expired(self.store.now()))
+        match self.lifetimes.last()? {
+            last if self.lifetimes.len() > 1 && last.is_window() => self.current_window(),
+            last => Some(last).filter(|last| !last.has_expired(self.store.now())),
+        }
     }
 
-    /// Returns the lifetime that includes `time`, if any.
+    /// Iterates over the lifetimes that have not expired.
+    pub fn running(&self) -> impl Iterator<Item = &Lifetime> {
+        self.lifetimes.iter().filter(|it| !it.has_expired(self.store.now()))
+    }
+
+    /// Returns the last lifetime that includes `time`, if any.
     pub fn lifetime_at(&self, time: Timestamp) -> Option<&Lifetime> {
-        self.lifetimes.iter().find(|lifetime| lifetime.includes(time))
+        self.lifetimes.iter().rfind(|lifetime| lifetime.includes(time))
     }
 
     /// Returns the most recent TTL that was set before `stamp`.
@@ -450,6 +465,10 @@ impl TtlItem<'_> {
 
     /// Returns the TTL period in which `piece` expires, or `None` if no TTL applies to it.
     pub fn lifetime_of(&self, piece: ItemPiece) -> Option<&Lifetime> {
+        self.assigned_lifetime(piece).or_else(|| self.extension_of(self.listed_deadline(piece)?))
+    }
+
+    fn assigned_lifetime(&self, piece: ItemPiece) -> Option<&Lifetime> {
         let dot = self.dot_of(piece);
         let covered = |is_weak| self.covered.get(&(is_weak, dot)).map(|index| &self.lifetimes[*index]);
         let own = || match piece {
@@ -489,14 +508,16 @@ impl TtlItem<'_> {
     /// Returns whether the lifetime of `piece` has expired, which hides the piece from reads.
     pub fn has_expired(&self, piece: ItemPiece) -> bool {
         self.has_expired_with_key(piece)
-            || self.lifetime_of(piece).is_some_and(|lifetime| lifetime.has_expired(self.store.now()))
+            || match self.lifetime_of(piece) {
+                Some(lifetime) => lifetime.has_expired(self.store.now()),
+                None => self.listed_deadline(piece).is_some_and(|at| at <= self.store.now()),
+            }
     }
 
-    /// Returns a dot (see `dot_of`) for each entry or counter generation of the item to which no
-    /// TTL applies.
+    /// Returns a dot (see `dot_of`) for each unexpired piece that belongs to no lifetime.
     pub fn uncovered(&self) -> Vec<Dot> {
-        let pieces = self.pieces().into_iter();
-        pieces.filter(|piece| self.lifetime_of(*piece).is_none()).map(|piece| self.dot_of(piece)).collect()
+        let pieces = self.pieces().into_iter().filter(|piece| self.lifetime_of(*piece).is_none());
+        pieces.filter(|piece| !self.has_expired(*piece)).map(|piece| self.dot_of(piece)).collect()
     }
 
     /// Returns whether an entry written without knowledge of the TTL still needs a weak cover to
@@ -583,7 +604,7 @@ impl TtlItem<'_> {
         // A conditional expiry entry needs its covers to determine whether it is void.
         let is_needed = |cover: &Cover| {
             let mut all = self.lifetimes.iter().chain(&self.void).flat_map(|it| &it.expiry_entries);
-            all.any(|it| it.is_conditional && it.has_cover(cover))
+            all.any(|it| it.is_conditional && it.has_cover(cover)) || self.relies_on(cover)
         };
         let covers = self.covers.iter().filter(move |(_, cover)| !is_needed(cover));
         let obsolete = covers.filter(move |(_, Cover { time, dots, .. })| {
@@ -621,7 +642,8 @@ impl TtlItem<'_> {
     /// Iterates over the TTL metadata of `lifetime`: the entries that set its deadline, and the
     /// covers that assign values to it.
     pub fn metadata_of<'a>(&'a self, lifetime: &'a Lifetime) -> impl Iterator<Item = EntryRef> + 'a {
-        let covers = self.covers.iter().filter(|(_, cover)| lifetime.includes(cover.time));
+        let is_own = |cover: &Cover| self.lifetime_at(cover.time).is_some_and(|it| it.span == lifetime.span);
+        let covers = self.covers.iter().filter(move |(_, cover)| is_own(cover));
         lifetime.expiry_entries().chain(covers.map(|(entry, ..)| *entry))
     }
 
@@ -640,8 +662,22 @@ impl TtlItem<'_> {
 
     /// Returns the entries that expire with `lifetime`, excluding the TTL metadata.
     pub fn values_of(&self, lifetime: &Lifetime) -> Vec<EntryRef> {
+        let (store, mut entries) = (self.store, self.entries_of_pieces(self.pieces_of(lifetime)));
+        if self.cell.leaf.is_counter() {
+            // Concurrent deletions can leave deduction entries (baselines and repeat entries) for a
+            // writer that no longer has a total. Remove those too.
+            entries.extend(store.entries_of_counter(&self.cell, |writer| !store.has_total(&self.cell, writer)));
+        }
+        if self.cell.leaf == DataType::BCounter {
+            let leases = store.leases(&self.cell.name);
+            entries.extend(leases.filter(|lease| lifetime.includes(lease.taken)).map(|lease| lease.entry));
+        }
+        entries
+    }
+
+    fn entries_of_pieces(&self, pieces: Vec<ItemPiece>) -> Vec<EntryRef> {
         let (store, mut entries) = (self.store, Vec::new());
-        for piece in self.pieces_of(lifetime) {
+        for piece in pieces {
             match piece {
                 ItemPiece::Entry(entry) if self.cell.leaf.is_counter() => {
                     let writer = store.dot(entry).writer;
@@ -652,15 +688,6 @@ impl TtlItem<'_> {
                     entries.extend(store.entries_of_counter(&self.cell.in_generation(born), |_| true))
                 }
             }
-        }
-        if self.cell.leaf.is_counter() {
-            // Concurrent deletions can leave deduction entries (baselines and repeat entries) for a
-            // writer that no longer has a total. Remove those too.
-            entries.extend(store.entries_of_counter(&self.cell, |writer| !store.has_total(&self.cell, writer)));
-        }
-        if self.cell.leaf == DataType::BCounter {
-            let leases = store.leases(&self.cell.name);
-            entries.extend(leases.filter(|lease| lifetime.includes(lease.taken)).map(|lease| lease.entry));
         }
         entries
     }

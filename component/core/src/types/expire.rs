@@ -65,7 +65,7 @@ fn item(write: &mut Write<'_>, cell: &Cell, element: &[u8], ttl: TtlSpec, stamp:
     let item = store.item(cell, element);
     let former = expiry::current_expiry(store, &item, cell);
     let mut dots: Vec<Dot> = item.uncovered();
-    dots.extend(item.current().into_iter().flat_map(|it| item.pieces_of(it)).map(|piece| item.dot_of(piece)));
+    dots.extend(item.running().flat_map(|it| item.pieces_of(it)).map(|piece| item.dot_of(piece)));
     if dots.is_empty() || !ttl.replaces(former) {
         return Ok(());
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use crate::error::RequestError;
 use crate::ids::clock::Stamp;
+use crate::ids::dot::Dot;
 use crate::store::{EntryRef, ItemKey, ItemPiece, Lifetime, Store, TtlFormat, TtlItem, Write};
 use crate::time::Timestamp;
 use crate::types::register;
@@ -104,10 +105,11 @@ pub fn item_deadline(store: &Store, cell: &Cell, element: &[u8]) -> Option<Times
     if !has_expiry_entries(store, cell) {
         return None;
     }
-    match store.sole_ttl(cell) {
-        Some(sole) => Some(sole.expiry.at),
-        None => deadline_of(store, &store.item(cell, element), (cell, element)),
+    if let Some(sole) = store.sole_ttl(cell) {
+        return Some(sole.expiry.at);
     }
+    let item = store.item(cell, element);
+    deadline_of(store, &item, (cell, element)).or_else(|| item.fallback_deadline())
 }
 
 fn deadline_of(store: &Store, item: &TtlItem<'_>, (cell, element): (&Cell, &[u8])) -> Option<Timestamp> {
@@ -279,6 +281,7 @@ fn superseded(
     }
     if overwrites {
         entries.extend(expired.iter().flat_map(|lifetime| item.values_of(lifetime)));
+        entries.extend(item.values_past_fallback(store.now()));
         entries.sort_unstable_by_key(|entry| store.dot(*entry));
         entries.dedup();
     }
@@ -382,6 +385,32 @@ pub fn remove_all(write: &mut Write<'_>, expiry_cell: &Cell) {
     let items: BTreeSet<ItemKey> = entries.map(|entry| store.item_key(entry)).collect();
     // Go in reverse order, because removing from the end of the cell's index is cheapest.
     items.iter().rev().for_each(|(cell, element)| remove(write, cell, element));
+}
+
+/// The deadline that some of an item's values keep when their TTL is removed.
+pub struct Fallback {
+    item: ItemKey,
+    cover: Cover,
+}
+
+impl Fallback {
+    /// Returns the fallbacks to write before the expiry entries `ended` are removed.
+    pub fn all(store: &Store, ended: &[Dot]) -> Vec<Self> {
+        let entries = ended.iter().flat_map(|dot| store.entries_within(dot.writer, dot.seq.0, dot.seq.0));
+        let items: BTreeSet<ItemKey> = entries.map(|entry| store.item_key(entry)).collect();
+        let mut all = Vec::new();
+        for item @ (cell, element) in items.iter().filter(|(cell, element)| !cell.is_whole_collection(element)) {
+            let covers = store.item(cell, element).fallbacks_for(ended);
+            all.extend(covers.into_iter().map(|cover| Self { item: item.clone(), cover }));
+        }
+        all
+    }
+
+    /// Writes the cover that holds the deadline.
+    pub fn write(&self, write: &mut Write<'_>) -> Result<(), RequestError> {
+        let (cell, element) = &self.item;
+        put_cover(write, (cell, element), &self.cover)
+    }
 }
 
 /// Entries that were written without knowledge of their item's TTL, and must be made to expire with

@@ -3,7 +3,7 @@
 use dayfly_core::http::Request;
 use serde_json::{Value, json};
 
-use super::history::{Action, RADIX, Reading};
+use super::history::{Action, RADIX, Reading, TtlScope};
 use crate::client::get_request;
 use crate::generate::pick;
 use crate::rng::SimRng;
@@ -72,6 +72,14 @@ impl Key {
 
     pub fn overwrites(&self) -> bool {
         self.leaf().ends_with("register")
+    }
+
+    pub fn ttl_scope(&self) -> TtlScope {
+        match self.ttl_use {
+            _ if self.is_whole => TtlScope::WholeKey,
+            TtlUse::IfNone if !self.overwrites() => TtlScope::Window,
+            TtlUse::IfNone | TtlUse::Sliding | TtlUse::Never => TtlScope::Item,
+        }
     }
 
     pub fn draw_request(&mut self, rng: &mut SimRng) -> Option<Drawn> {

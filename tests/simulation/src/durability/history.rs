@@ -16,6 +16,10 @@ pub enum Invariant {
     DeletionEndsTtl,
     /// A replica that reports a complete copy has the writes from before its start.
     CompleteCopyIsWhole,
+    /// A value that was written with a TTL expires by the latest deadline that anyone set.
+    ValueExpires,
+    /// A counter whose writes all have `ttl_if_none` counts no increment that is older than the TTL.
+    WindowIsExact,
     /// Renewing a TTL does not bring back a deleted value.
     LogoutHolds,
     /// The replicas converge when the faults stop, and no call fails.
@@ -54,11 +58,22 @@ pub struct Operation {
     pub acknowledged_at: Option<u64>,
 }
 
+/// What the TTLs in a key's requests apply to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TtlScope {
+    Item,
+    /// A counter whose writes all have `ttl_if_none`.
+    Window,
+    /// A whole set or map. Its values are written without a TTL, and `expire` follows.
+    WholeKey,
+}
+
 #[derive(Clone, Debug)]
 pub struct KeyHistory {
     pub operations: Vec<Operation>,
     /// Whether a write replaces the earlier values.
     pub overwrites: bool,
+    pub ttl_scope: TtlScope,
     pub skew_ms: u64,
 }
 
@@ -74,6 +89,10 @@ impl KeyHistory {
     pub fn check(&self, read: &Reading, since: u64, now: u64) -> Result<(), (Invariant, usize)> {
         for (index, operation) in self.operations.iter().enumerate() {
             let broken = match operation.action {
+                Action::Write(value) if read.values.contains(&value) && self.has_outlived_ttl(operation, now) => {
+                    let is_window = self.ttl_scope == TtlScope::Window;
+                    Some(if is_window { Invariant::WindowIsExact } else { Invariant::ValueExpires })
+                }
                 _ if operation.acknowledged_at.is_none_or(|at| at > since) => None,
                 Action::Write(value) if !read.values.contains(&value) => self.blame_loss(operation, read, now),
                 Action::Write(_) => {
@@ -85,6 +104,18 @@ impl KeyHistory {
             broken.map_or(Ok(()), |invariant| Err((invariant, index)))?;
         }
         Ok(())
+    }
+
+    /// Returns whether `write` had a TTL, and must have expired by `now`.
+    fn has_outlived_ttl(&self, write: &Operation, now: u64) -> bool {
+        let Some(last) = write.attempts.last().filter(|it| it.deadline.is_some()) else { return false };
+        let deadlines = self.operations.iter().flat_map(|it| &it.attempts).filter_map(|it| match self.ttl_scope {
+            TtlScope::Item => it.deadline,
+            // The window can have any write's TTL, but it began no later than this write.
+            TtlScope::Window => it.deadline.map(|deadline| deadline - it.at + last.at.min(it.at)),
+            TtlScope::WholeKey => None,
+        });
+        deadlines.max().is_some_and(|latest| latest + self.skew_ms + LOGICAL_MS <= now)
     }
 
     fn writer_of(&self, value: u32) -> Option<&Operation> {
@@ -164,7 +195,12 @@ mod tests {
             let attempt = Attempt { at, deadline: deadline.filter(|_| action != Action::Delete), before, after };
             Operation { action, attempts: vec![attempt], acknowledged_at: is_acknowledged.then_some(at) }
         };
-        KeyHistory { operations: steps.iter().map(operation).collect(), overwrites: true, skew_ms: 0 }
+        KeyHistory {
+            operations: steps.iter().map(operation).collect(),
+            overwrites: true,
+            ttl_scope: TtlScope::Item,
+            skew_ms: 0,
+        }
     }
 
     #[test]
@@ -176,6 +212,7 @@ mod tests {
             (vec![(first, 0, true, None), second], vec![], Some(Invariant::ValueSurvives)),
             (vec![(first, 0, false, None), second], vec![0], Some(Invariant::StaleWriteYields)),
             (vec![expiring, second], vec![], None),
+            (vec![expiring], vec![0], Some(Invariant::ValueExpires)),
             (vec![expiring, deletion, second], vec![], Some(Invariant::DeletionEndsTtl)),
         ] {
             let outcome = history(&steps).check(&Reading { values, deadline: None }, 9_000, 9_000);

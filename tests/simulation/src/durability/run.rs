@@ -142,7 +142,8 @@ impl<'m> Run<'m> {
         let skew_ms = pick(&mut rng, &[0, 400, plan.config.skew_ms]);
         let key = |index| {
             let key = Key::draw(&mut rng, index);
-            let history = KeyHistory { operations: Vec::new(), overwrites: key.overwrites(), skew_ms };
+            let (overwrites, ttl_scope) = (key.overwrites(), key.ttl_scope());
+            let history = KeyHistory { operations: Vec::new(), overwrites, ttl_scope, skew_ms };
             (key, history)
         };
         let keys = (0..KEYS).map(key).collect();

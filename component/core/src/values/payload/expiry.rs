@@ -33,6 +33,8 @@ const DOT_BYTES: usize = 24;
 const SPAN: u8 = 0x80;
 const COVER: u8 = 0x81;
 const CONDITIONAL: u8 = 0x82;
+/// The time that marks a cover as a fallback. The lifetimes of the oldest format begin at 0.
+const FALLBACK_TIME: Timestamp = Timestamp(1);
 
 /// A TTL deadline. If several compete for the same item, the one with the latest `stamp` applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,9 +95,15 @@ impl Expiry {
         self.stamp < other.stamp || (self.stamp == other.stamp && other.expires_before(self))
     }
 
-    /// Returns when this TTL was set. The stamp of a `ttl_if_none` counts down from [`TIME_END`].
+    /// Returns whether this TTL has the stamp of a `ttl_if_none`, which counts down from
+    /// [`TIME_END`].
+    pub fn is_if_none(self) -> bool {
+        !self.is_lifted && self.stamp.0 <= TIME_END
+    }
+
+    /// Returns when this TTL was set.
     pub fn set_at(self) -> Timestamp {
-        TIME_END.checked_sub(self.stamp.0).filter(|_| !self.is_lifted).map_or(self.stamp.time(), Timestamp)
+        if self.is_if_none() { Timestamp(TIME_END - self.stamp.0) } else { self.stamp.time() }
     }
 
     /// Encodes this deadline in the older form, without write times, for the item identified by
@@ -138,6 +146,17 @@ impl Cover {
     /// Returns whether this cover was created by [`Self::marker`].
     pub fn is_marker(&self) -> bool {
         !self.is_weak && self.review_at == self.time
+    }
+
+    /// Creates a fallback deadline for the given entries. Versions without fallbacks find no
+    /// lifetime at its time, and ignore it.
+    pub fn fallback(deadline: Timestamp, dots: Vec<Dot>) -> Self {
+        Self { time: FALLBACK_TIME, review_at: deadline, is_weak: false, dots }
+    }
+
+    /// Returns whether this cover was created by [`Self::fallback`].
+    pub fn is_fallback(&self) -> bool {
+        self.time == FALLBACK_TIME
     }
 
     /// Encodes this metadata entry for the item identified by `leaf` and `element`.

@@ -66,7 +66,9 @@ fn deleted_ttl_does_not_return_after_all_witnesses_have_died() {
             });
             pair.run(80_000);
             let value = pair.read(survivor, data_type).to_string();
-            if !["502", "[2,500]"].iter().any(|both| value.contains(both)) {
+            // The concurrent write keeps the deadline of an item, but not that of a whole key.
+            let expected = if first.len() == 1 { &["500"][..] } else { &["502", "[2,500]"] };
+            if !expected.iter().any(|it| value.contains(it)) {
                 lost.push(format!("{meeting}, merged: {is_merged}: {} reads {value}", json!(first)));
             }
         }
@@ -90,7 +92,7 @@ fn tombstone_of_a_large_key_covers_its_items() {
     [active, other].into_iter().for_each(|it| pair.cluster.kill(it));
     let restarted = pair.restart(&saved);
     pair.run(80_000);
-    assert_eq!(pair.read(restarted, "map"), json!({"7": {"gcounter": 502}}));
+    assert_eq!(pair.read(restarted, "map"), json!({"7": {"gcounter": 500}}));
 }
 
 #[test]
@@ -183,7 +185,7 @@ fn value_that_overtakes_a_merged_tombstone_does_not_get_the_old_ttl() {
     pair.run(1_000);
     saved.iter().for_each(|part| pair.cluster.load(other, part).expect("a load"));
     pair.run(60_000);
-    assert_eq!(pair.read(other, "mvregister"), json!([2, 500]));
+    assert_eq!(pair.read(other, "mvregister"), json!([500]));
 }
 
 #[test]

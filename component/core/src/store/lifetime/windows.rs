@@ -1,0 +1,53 @@
+//! A *window* is a counter's lifetime whose only TTL came from increments with `ttl_if_none`.
+//!
+//! Windows with different starts expire separately, even if they overlap. A counter thus holds no
+//! increment for longer than its TTL, and a deleted window cannot reach the next one. Any other TTL
+//! merges with the windows that it overlaps, since they yield to it.
+
+use super::{ExpiryEntry, Lifetime, TtlItem};
+use crate::values::cell::{Cell, DataType};
+use crate::values::payload::expiry::Expiry;
+
+/// Returns whether an increment of `cell` with this TTL begins or continues a window. The leases of
+/// a bounded counter belong to a period of time, so its lifetimes must not overlap.
+pub(super) fn is_window(cell: &Cell, expiry: Expiry) -> bool {
+    cell.leaf.is_counter() && cell.leaf != DataType::BCounter && expiry.is_if_none()
+}
+
+/// Merges the last lifetime with the earlier windows that it overlaps, unless it is one too.
+pub(super) fn merge_into_last(lifetimes: &mut Vec<Lifetime>) {
+    while let [.., earlier, last] = &mut lifetimes[..]
+        && earlier.is_window()
+        && !last.is_window()
+        && earlier.includes(last.span.born)
+    {
+        last.expiry_entries.drain(..).for_each(|entry| earlier.add(entry));
+        lifetimes.pop();
+    }
+}
+
+impl Lifetime {
+    pub(super) fn is_window(&self) -> bool {
+        self.expiry_entries.iter().all(|entry| entry.is_window)
+    }
+
+    /// Returns whether `entry`, which does not start earlier, belongs to this lifetime.
+    pub(super) fn merges_with(&self, entry: &ExpiryEntry) -> bool {
+        let is_other_window = entry.is_window && entry.span.born != self.span.born && self.is_window();
+        self.includes(entry.span.born) && !is_other_window
+    }
+}
+
+impl TtlItem<'_> {
+    /// Returns the oldest running window. One that was deleted, and has returned with a concurrent
+    /// increment, comes last.
+    pub(super) fn current_window(&self) -> Option<&Lifetime> {
+        self.running().min_by_key(|it| self.store.has_seen_deleted(&self.cell, self.element, it.span.born))
+    }
+
+    /// Returns whether all of the item's values and TTLs belong to windows.
+    pub fn has_only_windows(&self) -> bool {
+        let are_windows = !self.lifetimes.is_empty() && self.lifetimes.iter().all(Lifetime::is_window);
+        are_windows && self.covers.iter().all(|(_, cover)| !cover.is_weak) && self.uncovered().is_empty()
+    }
+}
