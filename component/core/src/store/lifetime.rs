@@ -399,7 +399,8 @@ impl TtlItem<'_> {
 
     /// Returns the last lifetime that includes `time`, if any.
     pub fn lifetime_at(&self, time: Timestamp) -> Option<&Lifetime> {
-        self.lifetimes.iter().rfind(|lifetime| lifetime.includes(time))
+        let begun = self.lifetimes.partition_point(|lifetime| lifetime.span.born <= time);
+        self.lifetimes[..begun].iter().rfind(|lifetime| lifetime.includes(time))
     }
 
     /// Returns the most recent TTL that was set before `stamp`.

@@ -18,7 +18,7 @@ pub enum Invariant {
     CompleteCopyIsWhole,
     /// A value that was written with a TTL expires by the latest deadline that anyone set.
     ValueExpires,
-    /// A counter whose writes all have `ttl_if_none` counts no increment that is older than the TTL.
+    /// A counter whose writes all have `ttl_if_none` counts no increment older than the TTL.
     WindowIsExact,
     /// Renewing a TTL does not bring back a deleted value.
     LogoutHolds,

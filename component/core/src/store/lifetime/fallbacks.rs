@@ -1,4 +1,4 @@
-//! A *fallback* is a cover that gives values a deadline for as long as they belong to no lifetime.
+//! A *fallback* is a cover that holds the deadline of values that belong to no lifetime.
 //!
 //! A write that is concurrent with a deletion carries the deleted TTL. A replica removes that TTL
 //! when it meets newer data (`store/ended_ttls.rs`), and first writes a fallback, so that the write

@@ -21,7 +21,7 @@ impl Pair {
         assert_eq!(self.cluster.query(node, &batch("pncounter", &[operation], &[])).expect("a call").status, 200);
     }
 
-    /// Lets `other` make a write, which arrives after `active` has deleted the key and written `new`.
+    /// Delivers the write `concurrent` after the key was deleted and `new` was written.
     fn race_with_deletion(&mut self, data_type: &str, [first, concurrent, new]: [Value; 3]) {
         let (active, other) = (self.active, self.other);
         self.write(active, data_type, &[first]);
