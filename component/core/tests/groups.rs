@@ -123,9 +123,9 @@ fn pipelined_and_single_requests_give_the_same_results() {
     let mut cut_short = 0;
     for seed in 0..20 {
         let (mut rng, mut pipelined, mut single) = (Rng::new(seed), start("a", seed), start("a", seed));
-        for at in (0..8).map(|round| round * 700) {
+        for at in (0..4).map(|round| round * 1_400) {
             let calls =
-                Vec::from_iter((0..100).map(|_| [random_write, random_read][below(&mut rng, 2) as usize](&mut rng)));
+                Vec::from_iter((0..400).map(|_| [random_write, random_read][below(&mut rng, 2) as usize](&mut rng)));
             let requests = Vec::from_iter(calls.iter().map(to_request));
             let (replies, _) = pipelined.call(at, |replica, turn| replica.invoke_pipeline(&requests, turn));
             assert!(!replies.is_empty());
