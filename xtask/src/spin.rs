@@ -2,8 +2,9 @@
 //! Each contains the replica component and the guest component that hosts it.
 
 use std::fs;
-use std::path::PathBuf;
-use std::process::Command;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_common::settings::render;
@@ -129,6 +130,22 @@ impl SpinPackage {
 
     pub fn export_to(&self, command: &mut Command) {
         command.env(PACKAGE_VARIABLE, &self.directory);
+    }
+
+    /// Starts the emulator once, so that it compiles this application into the tests' cache. Beside
+    /// the running tests, that can take longer than a test waits.
+    pub fn warm_cache(&self, emulator: &Path) -> Result<()> {
+        let mut command = Command::new(emulator);
+        command.arg("--compiled").arg(self.directory.with_file_name("compiled")).arg("--from").arg(&self.directory);
+        // The variable is required, but only a request would connect to the broker.
+        command.args(["--variable", "broker=amqp://127.0.0.1:1/"]).stdout(Stdio::piped());
+        let mut process = command.spawn().with_context(|| format!("cannot run {}", emulator.display()))?;
+        let mut stdout = BufReader::new(process.stdout.take().context("stdout is not piped")?);
+        let first_line = stdout.read_line(&mut String::new());
+        process.kill()?;
+        process.wait()?;
+        ensure!(first_line? > 0, "the Spin emulator exited before it had compiled the application");
+        Ok(())
     }
 }
 

@@ -23,7 +23,7 @@ use crate::test_counts::TestCounts;
 use crate::toolchain::{Toolchain, ToolchainKind};
 use crate::upgrade::{self, EarlierBuild};
 use crate::workspace::Workspace;
-use crate::{command, debian, embedded, host_component, object_stores, packages, pyjwt, templates};
+use crate::{command, debian, embedded, host_component, object_stores, packages, pyjwt, quick_build, templates};
 
 /// The client suites that run only with `--all`.
 const NIGHTLY_SUITES: [ClientSuite; 3] = [ClientSuite::LambdaNodes, ClientSuite::Outage, ClientSuite::Schemathesis];
@@ -35,6 +35,8 @@ pub(super) struct OtherHosts<'a> {
     /// Holds the environment variables that locate the packages and tools.
     environment: Command,
     jobs: Vec<Job<'a>>,
+    /// The application that the emulator runs, once it is built.
+    spin: Option<SpinPackage>,
     has_object_stores: bool,
     current_broker: Option<Installation>,
     tests_packages: bool,
@@ -55,6 +57,7 @@ impl<'a> OtherHosts<'a> {
             has_object_stores: object_stores::export_to(workspace, &mut environment)?,
             environment,
             jobs: Vec::new(),
+            spin: None,
             current_broker: None,
             tests_packages: false,
         };
@@ -111,6 +114,7 @@ impl<'a> OtherHosts<'a> {
             )?;
         }
         applications[0].export_to(&mut self.environment);
+        self.spin = applications.into_iter().next();
         let host = Artifact {
             name: "host_component",
             bytes: &host_component::build(workspace, toolchain)?.bytes,
@@ -131,6 +135,9 @@ impl<'a> OtherHosts<'a> {
             false => DayflyBinary::of_quick_build(workspace),
         };
         self.packager.export_to(&self.packager.package_x86_64(&program)?, &mut self.environment)?;
+        if let Some(application) = &self.spin {
+            application.warm_cache(&quick_build::directory(workspace).join("spin-emulator"))?;
+        }
         if self.tests_packages {
             self.jobs.push(packages::job(workspace, &program)?);
         }
