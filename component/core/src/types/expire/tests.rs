@@ -231,13 +231,14 @@ fn retried_expire_does_not_undo_a_later_change() {
 }
 
 #[test]
-fn window_opened_at_two_replicas_ends_at_the_first_deadline() {
+fn windows_opened_at_two_replicas_end_one_after_the_other() {
     let (mut race, hit) = (TtlRace::new(GCounter), r#""increment":1,"expires_in":10,"ttl_if_none":true"#);
     race.run(0, hit).at(4).run(1, hit).merge().at(9).run(1, hit).merge();
     assert_eq!((race.value().as_deref(), race.deadline()), (Some("3"), Some(10)));
     // The second replica's window arrives only after the next one has begun.
     race.at(10).run(0, hit).at(14).run(1, hit).at(20).run(0, hit).merge();
-    assert_eq!((race.value().as_deref(), race.deadline()), (Some("1"), Some(30)));
+    assert_eq!((race.value().as_deref(), race.deadline()), (Some("2"), Some(24)));
+    assert_eq!((race.at(24).value().as_deref(), race.deadline()), (Some("1"), Some(30)));
 }
 
 #[test]
