@@ -1,5 +1,6 @@
 //! The clocks and the RNG that the host provides through WASI.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use dayfly_driver::Now;
@@ -7,13 +8,43 @@ use dayfly_driver::Now;
 use crate::bindings::wasi::clocks::{monotonic_clock, wall_clock};
 pub use crate::bindings::wasi::random::random::get_random_u64 as random;
 
+thread_local! {
+    /// The latest reading, while a [`HeldClocks`] exists.
+    static HELD: Cell<Option<Now>> = const { Cell::new(None) };
+}
+
+/// Makes both clocks stand still until it is dropped or advanced. A turn asks for the time dozens
+/// of times, and Spin traces each call of the host.
+pub(crate) struct HeldClocks(());
+
+impl HeldClocks {
+    pub fn new() -> Self {
+        HELD.set(Some(now()));
+        Self(())
+    }
+}
+
+impl Drop for HeldClocks {
+    fn drop(&mut self) {
+        HELD.set(None);
+    }
+}
+
+/// Moves held clocks to the present. Call it after any work that can take long.
+pub(crate) fn advance() {
+    if let Some(held) = HELD.take() {
+        let steady = steady();
+        HELD.set(Some(Now { wall: held.wall + steady.saturating_sub(held.steady), steady }));
+    }
+}
+
 pub(crate) fn now() -> Now {
     Now { wall: wall(), steady: steady() }
 }
 
 /// Returns the monotonic time. It starts at one second, as `ClockReading` requires.
 pub fn steady() -> Duration {
-    Duration::from_nanos(monotonic_clock::now()) + Duration::from_secs(1)
+    HELD.get().map_or_else(|| Duration::from_nanos(monotonic_clock::now()) + Duration::from_secs(1), |it| it.steady)
 }
 
 pub(crate) fn steady_ms() -> u64 {
@@ -21,6 +52,9 @@ pub(crate) fn steady_ms() -> u64 {
 }
 
 fn wall() -> Duration {
+    if let Some(held) = HELD.get() {
+        return held.wall;
+    }
     let time = wall_clock::now();
     Duration::new(time.seconds, time.nanoseconds)
 }

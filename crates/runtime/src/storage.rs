@@ -9,7 +9,7 @@ use dayfly_common::storage::LoadedValues;
 use dayfly_driver::Disclosure;
 use serde_json::json;
 
-use crate::clock::{now, steady};
+use crate::clock::{self, now, steady};
 use crate::message::PlainResponse;
 use crate::replica::{access, bursts, checkpoint, journal, shared_store};
 use crate::runtime::{HostRuntime, PendingOperation};
@@ -198,6 +198,7 @@ impl HostRuntime {
         let is_new = self.driver.wakes() == 0;
         checkpoints.note_version(if is_new { checkpoint::save(u64::MAX).version } else { 0 });
         self.load_chunks(checkpoints, deltas)?;
+        clock::advance();
         if is_new && self.storage.is_shared {
             // No checkpoint replaces the deltas there, so none needs their changes.
             checkpoints.note_version(checkpoint::save(u64::MAX).version);

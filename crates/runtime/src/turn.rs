@@ -8,7 +8,7 @@ use dayfly_common::driving::report_unsent;
 use dayfly_common::settings::table;
 use dayfly_driver::{BrokerOutcome, SLEEP_MAX, Task};
 
-use crate::clock::{millis, now, random, steady, steady_ms};
+use crate::clock::{self, HeldClocks, millis, now, random, steady, steady_ms};
 use crate::replica::outbox::{self, Receipt, Verdict};
 use crate::replica::{bursts, checkpoint, inbox, leases, lifecycle, log_check};
 use crate::runtime::{HostRuntime, RuntimeDriverTypes};
@@ -21,6 +21,7 @@ const PASSES_MAX: usize = 16;
 impl HostRuntime {
     /// Does the work that is due, and returns the commands to perform.
     pub fn poll(&mut self) -> Turn {
+        let _clocks = HeldClocks::new();
         let began = now();
         let was_paused = self.stall_detector.gap(began).is_some();
         self.stall_detector.expect(Duration::ZERO, began);
@@ -64,13 +65,12 @@ impl HostRuntime {
         if self.access.reread_at.take_if(|at| *at <= steady()).is_some() {
             self.read_stored_jwks();
         }
-        self.advance_bucket()
-            | self.advance_storage()
-            | self.advance_siblings()
-            | self.advance_compaction()
-            | self.advance_lifecycle()
-            | self.handle_link_events()
-            | self.admit_requests()
+        let has_worked =
+            self.advance_bucket() | self.advance_storage() | self.advance_siblings() | self.advance_compaction();
+        if has_worked {
+            clock::advance();
+        }
+        has_worked | self.advance_lifecycle() | self.handle_link_events() | self.admit_requests()
     }
 
     fn timeout(&mut self) -> Option<Duration> {
@@ -118,6 +118,7 @@ impl HostRuntime {
                 self.requests.retry_blocked_writes();
             }
             self.run_task(task);
+            clock::advance();
         }
     }
 
