@@ -29,23 +29,47 @@ const ALL_OPERATIONS: &[Operation] = &[
 
 /// Every operation, with a retry.
 fn mixed(item_type: ItemType) -> Scenario {
-    Scenario { item_type, workload: Workload::Any(ALL_OPERATIONS), requests: 3, retries: 1, last_tick: 2, fault: None }
+    Scenario {
+        item_type,
+        workload: Workload::Any(ALL_OPERATIONS),
+        requests: 3,
+        retries: 1,
+        last_tick: 2,
+        fault: None,
+        property: None,
+    }
 }
 
 /// Enough requests for a deletion that races with a TTL, and a value that follows it.
 fn recreation(item_type: ItemType) -> Scenario {
     let workload = Workload::Any(&[Write(None), Write(Some(In(2))), Expire(In(2)), Delete]);
-    Scenario { item_type, workload, requests: 4, retries: 0, last_tick: 0, fault: None }
+    Scenario { item_type, workload, requests: 4, retries: 0, last_tick: 0, fault: None, property: None }
 }
 
 fn rate_limiter() -> Scenario {
     let workload = Workload::Any(&[Write(Some(IfNone(2))), Delete]);
-    Scenario { item_type: ItemType::Counter, workload, requests: 3, retries: 1, last_tick: 3, fault: None }
+    Scenario {
+        item_type: ItemType::Counter,
+        workload,
+        requests: 3,
+        retries: 1,
+        last_tick: 3,
+        fault: None,
+        property: None,
+    }
 }
 
 fn redis_counter() -> Scenario {
     let workload = Workload::ExpireAfterFirstIncrement;
-    Scenario { item_type: ItemType::Counter, workload, requests: 4, retries: 0, last_tick: 3, fault: None }
+    Scenario {
+        item_type: ItemType::Counter,
+        workload,
+        requests: 4,
+        retries: 0,
+        last_tick: 3,
+        fault: None,
+        property: None,
+    }
 }
 
 fn assert_holds(mut scenario: Scenario) {
@@ -96,4 +120,30 @@ fn each_planted_fault_breaks_a_property() {
         let checked = checker.finish_when(HasDiscoveries::AnyOf([property].into())).spawn_dfs().join();
         println!("{fault:?}: {:?}", checked.assert_any_discovery(property).into_actions());
     }
+}
+
+/// A register without TTLs, and one retry.
+fn retried_login(operations: &'static [Operation]) -> Scenario {
+    Scenario { workload: Workload::Any(operations), last_tick: 0, ..mixed(ItemType::Register) }
+}
+
+#[test]
+fn latest_attempt_can_undo_a_logout() {
+    let scenario =
+        Scenario { property: Some(properties::retry_respects_logout), ..retried_login(&[Write(None), Delete]) };
+    let checked = scenario.checker().spawn_bfs().join();
+    println!("{:?}", checked.assert_any_discovery(properties::RETRY_RESPECTS_LOGOUT).into_actions());
+    Scenario { fault: Some(PlantedFault::RemovesBothAttempts), ..scenario }
+        .checker()
+        .spawn_bfs()
+        .join()
+        .assert_properties();
+}
+
+#[test]
+fn removing_both_attempts_can_lose_an_acknowledged_value() {
+    let scenario = Scenario { property: Some(properties::a_value_remains), ..retried_login(&[Write(None)]) };
+    scenario.checker().spawn_bfs().join().assert_properties();
+    let checked = Scenario { fault: Some(PlantedFault::RemovesBothAttempts), ..scenario }.checker().spawn_bfs().join();
+    println!("{:?}", checked.assert_any_discovery(properties::A_VALUE_REMAINS).into_actions());
 }

@@ -33,6 +33,8 @@ pub struct Scenario {
     /// The time of the latest steps. The properties look further ahead.
     pub last_tick: Time,
     pub fault: Option<PlantedFault>,
+    /// Replaces the usual properties.
+    pub property: Option<fn() -> Property<Self>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -173,10 +175,12 @@ impl Scenario {
         if change.added.is_empty() && change.removed.is_empty() && !ends_debt {
             return None;
         }
+        let value = matches!(operation, Some(Operation::Write(_))).then_some(history.entries.len());
         let mut next = history.clone();
         match step {
             Step::Retry(first) => {
-                change.added.push(Entry::Retry { earlier_values: history.deltas[first].value.into_iter().collect() });
+                let earlier_values = history.deltas[first].value.into_iter().collect();
+                change.added.push(Entry::Retry { earlier_values, own_values: value.into_iter().collect() });
                 next.unacknowledged = next.unacknowledged | Bits::of(first);
             }
             Step::Collect => next.unacknowledged = next.unacknowledged | (history.all() - received),
@@ -200,7 +204,7 @@ impl Scenario {
             operation,
             added: Bits::below(next.entries.len()) - Bits::below(history.entries.len()),
             removed,
-            value: matches!(operation, Some(Operation::Write(_))).then_some(history.entries.len()),
+            value,
             new_deadline,
             at,
             received,
@@ -261,6 +265,6 @@ impl Model for Scenario {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        properties::all()
+        self.property.map_or_else(properties::all, |property| vec![property()])
     }
 }

@@ -27,6 +27,8 @@ pub enum PlantedFault {
     KeepsBothAttempts,
     NeverCaptures,
     CapturesWithoutFounders,
+    /// The removal of an earlier attempt's value also removes that of the retry.
+    RemovesBothAttempts,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -72,6 +74,7 @@ pub enum Entry {
     /// The idempotency record of a retry. With the earlier attempt's record, it names these values.
     Retry {
         earlier_values: Bits,
+        own_values: Bits,
     },
 }
 
@@ -112,8 +115,11 @@ impl Item<'_> {
     pub fn values(&self) -> Bits {
         let mut values = self.live.filter(|dot| matches!(self.entries[dot], Entry::Value { .. }));
         for dot in self.live.iter().filter(|_| !self.has_fault(PlantedFault::KeepsBothAttempts)) {
-            if let Entry::Retry { earlier_values } = self.entries[dot] {
-                values = values - earlier_values;
+            let Entry::Retry { earlier_values, own_values } = self.entries[dot] else { continue };
+            values = values - earlier_values;
+            let was_removed = !(earlier_values & (self.seen - self.live)).is_empty();
+            if was_removed && self.has_fault(PlantedFault::RemovesBothAttempts) {
+                values = values - own_values;
             }
         }
         values

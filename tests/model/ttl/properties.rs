@@ -17,6 +17,8 @@ pub const VALUE_EXPIRES: &str = "a value that was written with a TTL expires by 
 pub const RENEWAL_KEEPS_VALUE: &str = "an acknowledged renewal keeps the value that it saw";
 pub const NOTHING_IS_RESTORED: &str = "neither expire, nor time, nor collection makes a value visible";
 pub const LOGOUT_IS_FINAL: &str = "a deleted value does not return with an earlier attempt";
+pub const RETRY_RESPECTS_LOGOUT: &str = "a retry does not undo an acknowledged deletion of its first attempt";
+pub const A_VALUE_REMAINS: &str = "a register without deletions and TTLs keeps a value";
 pub const COUNTER_RESETS: &str = "a counter resets if each caller who gets 1 calls expire";
 pub const WINDOW_IS_EXACT: &str = "a counter with only ttl_if_none has no increment that is older than the TTL";
 pub const RETRY_COUNTS_ONCE: &str = "at most one attempt is visible";
@@ -36,6 +38,18 @@ pub fn all() -> Vec<Property<Scenario>> {
         Property::always(WINDOW_IS_EXACT, |scenario, history| Check::new(scenario, history).window_is_exact()),
         Property::always(RETRY_COUNTS_ONCE, |scenario, history| Check::new(scenario, history).retry_counts_once()),
     ]
+}
+
+/// The one property that the rules do not have.
+pub fn retry_respects_logout() -> Property<Scenario> {
+    Property::always(RETRY_RESPECTS_LOGOUT, |scenario, history| Check::new(scenario, history).retries_respect_logouts())
+}
+
+/// Holds only for a workload of plain writes.
+pub fn a_value_remains() -> Property<Scenario> {
+    Property::always(A_VALUE_REMAINS, |scenario, history: &History| {
+        history.deltas.is_empty() || !Check::new(scenario, history).converged(history.now).is_empty()
+    })
 }
 
 /// A write, with the index of its delta.
@@ -156,6 +170,16 @@ impl<'a> Check<'a> {
             let seen = self.writes().filter(|it| deletion.saw.has(it.dot));
             let attempts = seen.flat_map(|it| [Some(it.dot), self.earlier_attempt(&self.history.deltas[it.index])]);
             (attempts.flatten().collect::<Bits>() & self.converged(self.history.now)).is_empty()
+        })
+    }
+
+    /// A deletion that the retry's replica has received was confirmed before the retry began.
+    fn retries_respect_logouts(&self) -> bool {
+        self.deltas().all(|(_, retry)| {
+            let (Some(first), Some(value)) = (self.earlier_attempt(retry), retry.value) else { return true };
+            let mut received = retry.received.iter().map(|index| &self.history.deltas[index]);
+            let is_deleted = received.any(|it| it.operation == Some(Operation::Delete) && it.saw.has(first));
+            !is_deleted || !self.converged(self.history.now).has(value)
         })
     }
 
