@@ -39,6 +39,9 @@ impl Runner for SpinRunner {
         if let Some(absence) = self.unavailable_reason() {
             return Some(absence);
         }
+        if scenario.one_writer && self.0 == SpinRuntime::Real {
+            return Some("Spin may start another instance even for consecutive requests".to_owned());
+        }
         if scenario.steps.iter().any(|line| line.text.contains("/dropped/")) {
             return Some("counters may be read from a different instance than the one that counted".to_owned());
         }
