@@ -33,7 +33,7 @@ pub struct Scenario {
     /// The time of the latest steps. The properties look further ahead.
     pub last_tick: Time,
     pub fault: Option<PlantedFault>,
-    /// Replaces the usual properties.
+    /// If set, this is the only property that is checked.
     pub property: Option<fn() -> Property<Self>>,
 }
 
