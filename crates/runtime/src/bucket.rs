@@ -4,7 +4,7 @@ use dayfly_bucket_log::{
     LinkTask, LogBatch, LogFailure, ObjectOutcome, ObjectReply, S3Request, S3Response, Slice, SnapshotKind,
 };
 
-use crate::clock::{now, wall_ms};
+use crate::clock::{self, now, wall_ms};
 use crate::credentials::Lookup;
 use crate::header_block::parse_headers;
 use crate::message::header;
@@ -54,6 +54,7 @@ impl HostRuntime {
                 LinkTask::Failed(failure) => self.fail_bucket(failure),
                 LinkTask::Warning(text) => self.log("warn", text),
             }
+            clock::advance();
         }
         has_run
     }
