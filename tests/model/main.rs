@@ -1,4 +1,4 @@
 //! Exhaustive checks of small protocol models, with Stateright.
 
 mod folding;
-mod ttl;
+mod retries;

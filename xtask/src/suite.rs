@@ -57,9 +57,6 @@ const RUNNERS_VARIABLE: &str = "DAYFLY_TEST_RUNNERS";
 /// Environment variable that makes runners that share their host logic with another run a sample.
 const SAMPLE_VARIABLE: &str = "DAYFLY_TEST_SAMPLE";
 
-/// Environment variable that makes the model checks explore their longest histories.
-const FULL_MODEL_VARIABLE: &str = "DAYFLY_MODEL_FULL";
-
 #[derive(Args, Clone, Copy)]
 pub struct TestArgs {
     /// Also run the lints, and the tests of Lambda, Spin, Node.js, upgrades, broker restarts and
@@ -281,7 +278,7 @@ fn prepare_environment(args: TestArgs, common: &mut Command) -> Result<()> {
     }
     common.env_remove(RUNNERS_VARIABLE);
     let is_all = args.level() == Level::All;
-    for (name, is_set) in [(BLESS_VARIABLE, args.bless), (SAMPLE_VARIABLE, !is_all), (FULL_MODEL_VARIABLE, args.all)] {
+    for (name, is_set) in [(BLESS_VARIABLE, args.bless), (SAMPLE_VARIABLE, !is_all)] {
         match is_set {
             true => common.env(name, "1"),
             false => common.env_remove(name),
