@@ -20,6 +20,10 @@ fn acknowledged_writes_are_never_lost() {
 #[test]
 fn seeds_that_found_faults_pass() {
     for (seed, fault) in [
+        (267, "removing a deleted TTL leaves the values of a whole key without a deadline"),
+        (3_338, "a replica that missed a deletion gives its deadline to the next generation"),
+        (7_551, "a bounded counter continues a deleted window"),
+        (7_611, "an increment is written again after folding, without its deadline"),
         (103_902, "a bootstrap search ends during an outage"),
         (308_651, "a bootstrap search sends nothing, and misses an outage"),
         (300_517, "an old digest completes a bootstrap"),

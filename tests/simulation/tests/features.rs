@@ -84,6 +84,16 @@ fn retried_expire_yields_only_to_a_ttl_that_applies_to_its_values() {
 }
 
 #[test]
+fn value_that_was_written_with_a_ttl_expires() {
+    assert_seeds_pass(&[15, 16, 47, 173, 220, 249, 6353]);
+}
+
+#[test]
+fn stale_deadline_does_not_become_the_fallback_of_a_newer_generation() {
+    assert_seeds_pass(&[836, 2033, 2687]);
+}
+
+#[test]
 fn rejected_batch_does_not_end_a_ttl() {
     assert_seeds_pass(&[5157, 5711, 5756]);
 }

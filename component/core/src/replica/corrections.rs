@@ -7,6 +7,7 @@
 //! | a write was concurrent with a first TTL | an entry that applies the TTL to it |
 //! | a write brought back a deleted TTL | remove the TTL again (`store/ended_ttls.rs`) |
 //! | a value overtook the deletion before it | remove the old TTL (`store/orphaned_ttls.rs`) |
+//! | a TTL was removed without one of its values | a fallback (`store/lost_deadlines.rs`) |
 //!
 //! Each correction is idempotent. For the first two, the affected writer acts immediately. Other
 //! replicas wait briefly and act only if it has not, since it may be frozen or dead.
@@ -16,13 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::idempotency::Idempotency;
 use super::node::Node;
 use crate::ids::dot::Dot;
-use crate::store::{ItemKey, TtlFormat};
+use crate::store::{ItemKey, LostDeadline, TtlFormat};
 use crate::time::{Timestamp, Turn};
-use crate::types::expiry::{Fallback, Uncovered};
+use crate::types::expiry::{Uncovered, put_cover};
 use crate::types::{counter, key_expiry};
 use crate::values::cell::Cell;
 use crate::values::payload::baseline::Baseline;
-use crate::values::payload::expiry::COVER_DOTS_MAX;
+use crate::values::payload::expiry::{COVER_DOTS_MAX, Cover};
 use crate::wire::formats::Formats;
 
 /// The minimum delay before a replica corrects a race that affects another replica's write. The
@@ -41,10 +42,11 @@ pub struct Corrections {
     /// of times that its correction may still be postponed.
     totals: Vec<(Cell, Baseline, u8)>,
     uncovered: BTreeMap<ItemKey, Uncovered>,
-    /// The expiry entries that would apply a deleted TTL to newer data.
+    /// The expiry entries that would apply a deleted TTL to newer data, and unused fallbacks.
     ended_ttls: Vec<Dot>,
     /// The items and keys whose TTL has outlived the values that it was set on.
     orphaned: BTreeSet<ItemKey>,
+    lost_deadlines: Vec<LostDeadline>,
 }
 
 impl Corrections {
@@ -64,17 +66,7 @@ impl Corrections {
         if node.is_consistent() && idempotency.merge_attempts(node) {
             self.due = Some(turn.now);
         }
-        let items = node.store.take_changed_items();
-        // All checks of one item run together, because only the first has to search for its cells.
-        for key in items {
-            node.store.check_for_ended_ttl(&key);
-            if let Some(uncovered) = Uncovered::find(&node.store, &key) {
-                node.store.note_uncovered(&key, true);
-                self.uncovered.insert(key.clone(), uncovered);
-                self.due = Some(turn.now);
-            }
-            self.note_if_orphaned(node, key);
-        }
+        self.check_changed_items(node, turn.now);
         node.store.review_expiring_keys();
         for key in node.store.take_maybe_orphaned_keys() {
             self.note_if_orphaned(node, key);
@@ -93,6 +85,47 @@ impl Corrections {
         }
     }
 
+    /// Runs all checks of one item together, because only the first has to search for its cells.
+    fn check_changed_items(&mut self, node: &mut Node, now: Timestamp) {
+        for (key, removed) in node.store.take_changed_items() {
+            let (cell, element) = &key;
+            if cell.is_whole_collection(element) {
+                self.lost_deadlines.extend(LostDeadline::of_key(&node.store, &key, &removed));
+                continue;
+            }
+            node.store.check_for_ended_ttl(&key);
+            let item = node.store.item(cell, element);
+            self.lost_deadlines.extend(LostDeadline::of_item(&node.store, &key, &item, &removed));
+            // Only its author knows that the values of a fallback are not just in transit.
+            self.ended_ttls.extend(item.unused_fallbacks().filter(|dot| node.writer.id == Some(dot.writer)));
+            if let Some(uncovered) = Uncovered::find(&node.store, &item, cell) {
+                node.store.note_uncovered(&key, true);
+                self.uncovered.insert(key.clone(), uncovered);
+                self.due = Some(now);
+            }
+            self.note_if_orphaned(node, key);
+        }
+        if !self.lost_deadlines.is_empty() {
+            self.due = Some(now);
+        }
+    }
+
+    /// Writes the fallbacks, including those for the TTLs that other corrections have just removed.
+    fn keep_deadlines(&mut self, node: &mut Node, mut lost_deadlines: Vec<LostDeadline>, turn: &mut Turn<'_>) {
+        self.check_changed_items(node, turn.now);
+        lost_deadlines.append(&mut self.lost_deadlines);
+        if node.ttl_format(turn.now) != TtlFormat::Generations {
+            return;
+        }
+        for lost in lost_deadlines {
+            let (Some(fallback), (cell, element)) = (lost.fallback(&node.store), &lost.item) else { continue };
+            for dots in fallback.dots.chunks(COVER_DOTS_MAX) {
+                let cover = Cover { dots: dots.to_vec(), ..fallback };
+                node.correct(|write| put_cover(write, (cell, element), &cover), turn);
+            }
+        }
+    }
+
     fn note_if_orphaned(&mut self, node: &Node, item: ItemKey) {
         // A bootstrap does not show whether the values were deleted or have expired.
         if node.repair.is_complete() && !node.store.orphaned_ttl(&item).is_empty() {
@@ -106,11 +139,15 @@ impl Corrections {
         if self.due(node).is_none_or(|at| at > by) {
             return;
         }
-        let Self { totals, uncovered, mut ended_ttls, orphaned, due: _ } = std::mem::take(self);
+        let Self { totals, uncovered, mut ended_ttls, orphaned, lost_deadlines, due: _ } = std::mem::take(self);
         ended_ttls.extend(orphaned.iter().flat_map(|it| node.store.orphaned_ttl(it)));
         let may_subtract = node.members.member_lacking(Formats::WITH_OBSERVED, turn.now).is_none();
         idempotency.cancel_planned(node, turn);
-        end_ttls(node, &ended_ttls, turn);
+        if !ended_ttls.is_empty() {
+            let writer = node.own_writer(turn);
+            node.drop_entries(writer, &ended_ttls, turn);
+        }
+        self.keep_deadlines(node, lost_deadlines, turn);
         for (cell, baseline, tries) in totals {
             if !may_subtract || !node.store.lacks_baseline(&cell, baseline) {
                 continue;
@@ -137,18 +174,4 @@ impl Corrections {
             node.flush(turn);
         }
     }
-}
-
-/// Removes the expiry entries `ended`. The values that were written under them keep a deadline.
-fn end_ttls(node: &mut Node, ended: &[Dot], turn: &mut Turn<'_>) {
-    if ended.is_empty() {
-        return;
-    }
-    if node.ttl_format(turn.now) == TtlFormat::Generations {
-        for fallback in Fallback::all(&node.store, ended) {
-            node.correct(|write| fallback.write(write), turn);
-        }
-    }
-    let writer = node.own_writer(turn);
-    node.drop_entries(writer, ended, turn);
 }

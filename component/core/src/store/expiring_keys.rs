@@ -80,7 +80,8 @@ impl Store {
         let state = self.expiring_keys.states.get(&id)?;
         let mut cached = self.expiring_keys.cached.borrow_mut();
         if cached.as_ref().is_none_or(|(other, _)| *other != id) {
-            let ttl = self.compute_key_ttl(&Cell::of_key(&id.0, id.1), &mut state.vacant.borrow_mut());
+            let key = Cell::of_key(&id.0, id.1);
+            let ttl = self.key_ttl_with(&key, &self.ttl_metadata(&key, &[]), &mut state.vacant.borrow_mut());
             *cached = Some((id, Rc::new(ttl)));
         }
         cached.as_ref().map(|(_, ttl)| Rc::clone(ttl))

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::deadline_index::DeadlineIndex;
 use super::lifetime::{Lifetime, precedes};
 use super::records::{COLLECTED_MAX, holds_records};
-use super::{CellRef, EntryRef, Store};
+use super::{CellRef, EntryRef, RemovedMetadata, Store};
 use crate::ids::intervals::DotSet;
 use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
@@ -68,8 +68,9 @@ pub(super) struct Deadlines {
     /// The earliest deadline added to `pending` since the last call to
     /// `take_earliest_added_deadline`.
     earliest_added: Option<Timestamp>,
-    /// Items with a TTL whose entries have changed since the last call to `take_changed_items`.
-    changed: BTreeSet<ItemKey>,
+    /// Items with a TTL whose entries have changed since the last call to `take_changed_items`, each
+    /// with the TTL metadata that it has lost. A whole key is listed only if it has lost some.
+    pub changed: BTreeMap<ItemKey, Vec<RemovedMetadata>>,
     /// Set while a write changes a total under a sole TTL, which can need no correction.
     pub ignores_values: bool,
 }
@@ -212,7 +213,7 @@ impl Store {
         let Some(ttl) = self.key_ttl(key) else { return true };
         let mut is_finished = true;
         let (mut entries, mut void) = (Vec::new(), self.metadata_entries(key, &[]));
-        for it in ttl.lifetimes() {
+        for it in ttl.lifetimes().chain(&ttl.fallback) {
             let Expiry { at, is_lifted, .. } = it.lifetime.expiry;
             void.retain(|entry| !it.metadata().any(|used| used == *entry));
             kept.extend(it.metadata().map(|entry| (entry, if at <= horizon { self.now() } else { at })));
@@ -302,7 +303,7 @@ impl Store {
 
     /// Returns the items with a TTL that have changed since the last call. Pass each to
     /// [`Self::check_for_ended_ttl`].
-    pub fn take_changed_items(&mut self) -> BTreeSet<ItemKey> {
+    pub fn take_changed_items(&mut self) -> BTreeMap<ItemKey, Vec<RemovedMetadata>> {
         std::mem::take(&mut self.deadlines.changed)
     }
 
@@ -329,7 +330,9 @@ impl Store {
         self.deadlines.pending.insert(at, slot);
         self.deadlines.earliest_added = Some(self.deadlines.earliest_added.map_or(at, |other| other.min(at)));
         self.note_ttl_addition(EntryRef(slot));
-        self.recheck_item(slot);
+        if !self.note_key_metadata(EntryRef(slot)) {
+            self.mark_changed(self.item_key(EntryRef(slot)), CellRef(self.table.get(slot).cell));
+        }
     }
 
     /// Removes an entry of an expiry cell from the deadline index, just before the entry itself is
@@ -341,22 +344,19 @@ impl Store {
             return self.forget_record(slot);
         }
         self.note_ttl_removal(EntryRef(slot));
-        self.recheck_item(slot);
+        let removed = RemovedMetadata { dot: self.dot(EntryRef(slot)), payload: self.table.get(slot).payload.clone() };
+        let removed = (!self.ended_ttls.is_rolling_back).then_some(removed);
+        self.note_key_metadata(EntryRef(slot));
+        self.mark_changed(self.item_key(EntryRef(slot)), CellRef(self.table.get(slot).cell)).extend(removed);
         self.deadlines.with_generations -= usize::from(!is_plain);
         let at = self.deadlines.emptied.remove(&slot).unwrap_or(at);
         self.deadlines.pending.remove(at, slot);
     }
 
-    /// Marks an item or a whole key as changed after one of its TTL entries was added or removed.
-    fn recheck_item(&mut self, slot: u32) {
-        if !self.note_key_metadata(EntryRef(slot)) {
-            self.mark_changed(self.item_key(EntryRef(slot)), CellRef(self.table.get(slot).cell));
-        }
-    }
-
     /// Marks an item as changed. Another TTL may apply now, so the item's entries whose deadline
-    /// passed without expiring it (`outlived`) are queued to be checked again.
-    fn mark_changed(&mut self, key: ItemKey, expiry_entries: CellRef) {
+    /// passed without expiring it (`outlived`) are queued to be checked again. Returns the list of
+    /// its removed metadata.
+    fn mark_changed(&mut self, key: ItemKey, expiry_entries: CellRef) -> &mut Vec<RemovedMetadata> {
         if !self.deadlines.outlived.is_empty() {
             let target = target(key.0.leaf, &key.1);
             for other in self.entries_of_element(expiry_entries, &target).collect::<Vec<_>>() {
@@ -366,7 +366,7 @@ impl Store {
                 }
             }
         }
-        self.deadlines.changed.insert(key);
+        self.deadlines.changed.entry(key).or_default()
     }
 
     /// Asserts that the deadline indexes match a full scan of the store.

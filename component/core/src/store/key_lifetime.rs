@@ -7,6 +7,8 @@
 //!
 //! All expiry entries of a key are conditional. They are void unless they bound a live value, so a
 //! TTL cannot outlive a deletion of its key.
+//!
+//! A key's fallbacks (`lost_deadlines.rs`) hold bounds too, and share the latest of their deadlines.
 
 use std::collections::BTreeMap;
 
@@ -72,6 +74,20 @@ pub struct KeyLifetime {
 }
 
 impl KeyLifetime {
+    /// Iterates over the bounds of the entries that a request has put under a deadline.
+    pub(super) fn requested_bounds(&self) -> impl Iterator<Item = Dot> + '_ {
+        let covers = self.covers.iter().filter(|(_, cover)| !cover.is_weak);
+        let of_fallback = self.is_fallback().then(|| self.bounds.dots()).into_iter().flatten();
+        covers
+            .flat_map(|(_, cover)| cover.dots.iter().copied())
+            .chain(self.lifetime.ttls().map(|ttl| ttl.dot))
+            .chain(of_fallback)
+    }
+
+    fn is_fallback(&self) -> bool {
+        self.lifetime.expiry_entries().next().is_none()
+    }
+
     /// Iterates over the lifetime's expiry entries and covers.
     pub fn metadata(&self) -> impl Iterator<Item = EntryRef> + '_ {
         self.lifetime.expiry_entries().chain(self.covers.iter().map(|(entry, _)| *entry))
@@ -85,6 +101,8 @@ pub struct KeyTtl {
     pub ended: Vec<KeyLifetime>,
     /// The lifetime that a new write would belong to.
     pub current: Option<KeyLifetime>,
+    /// The entries that have only a fallback deadline, until it passes and they count as `ended`.
+    pub fallback: Option<KeyLifetime>,
     /// The entries of the lifetimes that are over, which reads must skip.
     pub hidden: DotBounds,
 }
@@ -100,6 +118,20 @@ impl KeyTtl {
         self.hidden.includes(dot) || self.current.as_ref().is_some_and(|it| it.bounds.includes(dot))
     }
 
+    /// Returns the entries that need no further fallback with this deadline.
+    pub(super) fn bounds_with_ttl(&self, deadline: Timestamp) -> DotBounds {
+        let mut bounds = DotBounds::default();
+        for own in self.lifetimes().chain(&self.fallback) {
+            let expiry = own.lifetime.expiry;
+            if expiry.is_removal() {
+                bounds.extend(own.bounds.dots());
+            } else if !expiry.is_unbounded() && (!own.is_fallback() || expiry.at >= deadline) {
+                bounds.extend(own.requested_bounds());
+            }
+        }
+        bounds
+    }
+
     /// Returns the key's deadline, unless it has passed or was removed.
     pub fn deadline(&self) -> Option<Timestamp> {
         self.current.as_ref().map(|it| it.lifetime.expiry).filter(|it| !it.is_lifted).map(|it| it.at)
@@ -109,22 +141,52 @@ impl KeyTtl {
 impl Store {
     /// Computes the lifetimes of `key`. `vacant` caches, for each writer, a dot up to which the key
     /// is known to have no values, which avoids repeated scans.
-    pub(super) fn compute_key_ttl(&self, key: &Cell, vacant: &mut DotBounds) -> KeyTtl {
-        let metadata = self.ttl_metadata(key, &[]);
+    pub(super) fn key_ttl_with(&self, key: &Cell, metadata: &TtlMetadata, vacant: &mut DotBounds) -> KeyTtl {
         let presumed = |cover: &Cover| metadata.start_for(cover);
-        let mut ended = self.key_lifetimes(key, &metadata, presumed, vacant);
+        let mut ended = self.key_lifetimes(key, metadata, presumed, vacant);
         if ended.iter().any(|it| !it.bounds.includes(it.witness)) {
             // A TTL was shortened, so a weak cover lies outside the lifetime that it was made for.
             let actual = |cover: &Cover| {
                 ended.iter().find(|it| it.lifetime.includes(cover.time)).map(|it| it.lifetime.span.born)
             };
-            ended = self.key_lifetimes(key, &metadata, actual, vacant);
+            ended = self.key_lifetimes(key, metadata, actual, vacant);
+        }
+        let mut fallback = self.key_fallback(key, metadata, &ended, vacant);
+        for extension in &mut ended {
+            if let Some(extended) = fallback.take_if(|own| extension.lifetime.extends(own.lifetime.expiry.at)) {
+                extension.bounds.extend(extended.bounds.dots());
+                extension.covers.extend(extended.covers);
+            }
         }
         // A lifetime with a successor is over even if the local clock has not reached its deadline.
         // Otherwise a write here could carry an expired counter total into the successor.
         let current = ended.pop_if(|last| !last.lifetime.has_expired(self.now()));
+        if let Some(passed) = fallback.take_if(|own| own.lifetime.has_expired(self.now())) {
+            ended.insert(ended.partition_point(|other| other.lifetime.expiry.at < passed.lifetime.expiry.at), passed);
+        }
         let hidden = ended.iter().flat_map(|it| it.bounds.dots()).collect();
-        KeyTtl { ended, current, hidden }
+        KeyTtl { ended, current, fallback, hidden }
+    }
+
+    /// Returns the entries of the key's fallbacks and overrun TTLs, if one of their values is live.
+    fn key_fallback(
+        &self,
+        key: &Cell,
+        metadata: &TtlMetadata,
+        lifetimes: &[KeyLifetime],
+        vacant: &mut DotBounds,
+    ) -> Option<KeyLifetime> {
+        let covers: Vec<_> = metadata.covers.iter().filter(|(_, cover)| cover.is_fallback()).cloned().collect();
+        let mut deadline = covers.iter().map(|(_, cover)| cover.review_at).max();
+        let mut bounds: DotBounds = covers.iter().flat_map(|(_, cover)| cover.dots.iter().copied()).collect();
+        for ttl in lifetimes.iter().flat_map(|own| own.lifetime.overrun_ttls()) {
+            let own = metadata.covers.iter().filter(|(_, cover)| !cover.is_weak && cover.review_at == ttl.expiry.at);
+            bounds.extend(own.flat_map(|(_, cover)| cover.dots.iter().copied()).chain([ttl.dot]));
+            deadline = deadline.max(Some(ttl.expiry.at));
+        }
+        let lifetime = Lifetime::until(deadline?);
+        let witness = self.find_bounded(key, &bounds, &DotBounds::default(), vacant)?;
+        Some(KeyLifetime { lifetime, covers, bounds, witness })
     }
 
     /// Returns the lifetimes of `key` that have a live value. `start_for` returns the start of the

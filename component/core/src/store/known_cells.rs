@@ -17,6 +17,10 @@ impl<'a> KnownCells<'a> {
         Self { cells, indices: vec![None; cells.len()], cells_removed: 0 }
     }
 
+    pub fn get(&self, cell: u32) -> &'a Cell {
+        &self.cells[cell as usize]
+    }
+
     pub fn leaf(&self, cell: u32) -> DataType {
         self.cells[cell as usize].leaf
     }

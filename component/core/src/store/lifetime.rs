@@ -72,6 +72,7 @@ pub(super) struct ExpiryEntry {
 }
 
 /// The decoded TTL metadata of an item or a whole key.
+#[derive(Default)]
 pub(super) struct TtlMetadata {
     /// Sorted by the start of their lifetime, with conditional entries last among equals.
     pub expiry_entries: Vec<ExpiryEntry>,
@@ -174,6 +175,12 @@ impl Lifetime {
         Self { span: expiry_entry.span, expiry: expiry_entry.expiry, expiry_entries: vec![expiry_entry] }
     }
 
+    /// Returns a lifetime that has only the deadline of a fallback.
+    pub(super) fn until(at: Timestamp) -> Self {
+        let span = LifetimeSpan { born: at, written: Timestamp(0) };
+        Self { span, expiry: Expiry { stamp: Stamp(0), at, is_lifted: false }, expiry_entries: Vec::new() }
+    }
+
     /// Adds an entry that stores a TTL to this lifetime, and recomputes the effective deadline.
     fn add(&mut self, expiry_entry: ExpiryEntry) {
         self.expiry_entries.push(expiry_entry);
@@ -254,17 +261,24 @@ impl Store {
     /// Computes the lifetimes of the item in `cell`, which may be any generation of a counter.
     /// `element` is empty except for sets.
     pub fn item<'s>(&'s self, cell: &Cell, element: &'s [u8]) -> TtlItem<'s> {
+        self.item_with(cell, element, self.ttl_metadata(cell, element))
+    }
+
+    pub(super) fn item_with<'s>(&'s self, cell: &Cell, element: &'s [u8], mut metadata: TtlMetadata) -> TtlItem<'s> {
         let (cell, expired_key) = (cell.base(), self.expired_key(cell));
-        let mut metadata = self.ttl_metadata(&cell, element);
         if let Some(key) = &expired_key {
             metadata.expiry_entries.retain(|it| !key.hidden.includes(it.dot));
-            metadata.covers.retain(|(entry, _)| !key.hidden.includes(self.dot(*entry)));
+            metadata
+                .covers
+                .retain(|(entry, _)| self.dot_of_metadata(*entry).is_none_or(|dot| !key.hidden.includes(dot)));
         }
         let (lifetimes, void) =
             metadata.lifetimes(|born, _| metadata.listed(born).any(|dot| self.survives(&cell, dot)));
         let covers = metadata.covers;
         let mut covered = BTreeMap::new();
-        for (_, Cover { time, is_weak, dots, .. }) in covers.iter().filter(|(_, cover)| !cover.is_marker()) {
+        for (_, Cover { time, is_weak, dots, .. }) in
+            covers.iter().filter(|(_, cover)| !cover.is_marker() && !cover.is_fallback())
+        {
             let Some(index) = lifetimes.iter().rposition(|lifetime| lifetime.includes(*time)) else { continue };
             for dot in dots {
                 let known = covered.entry((*is_weak, *dot)).or_insert(index);
@@ -280,15 +294,20 @@ impl Store {
     }
 
     pub(super) fn ttl_metadata(&self, cell: &Cell, element: &[u8]) -> TtlMetadata {
-        let (mut expiry_entries, mut covers, target) = (Vec::new(), Vec::new(), target(cell.leaf, element));
+        self.rank_ttl_metadata(cell, element, self.decode_ttl_metadata(cell, element))
+    }
+
+    pub(super) fn decode_ttl_metadata(&self, cell: &Cell, element: &[u8]) -> TtlMetadata {
+        let (mut metadata, target) = (TtlMetadata::default(), target(cell.leaf, element));
         for entry in self.find(&cell.expiry()).into_iter().flat_map(|found| self.entries_of_element(found, &target)) {
-            match ExpiryPayload::of_payload(self.payload(entry)) {
-                ExpiryPayload::Deadline(expiry, span) => {
-                    expiry_entries.push(self.expiry_entry(cell, entry, expiry, span))
-                }
-                ExpiryPayload::Cover(cover) => covers.push((entry, cover)),
-            }
+            self.add_ttl_metadata(&mut metadata, cell, entry, self.dot(entry), self.payload(entry));
         }
+        metadata
+    }
+
+    /// Sorts decoded metadata, and determines what depends on several of its entries.
+    pub(super) fn rank_ttl_metadata(&self, cell: &Cell, element: &[u8], metadata: TtlMetadata) -> TtlMetadata {
+        let TtlMetadata { mut expiry_entries, covers } = metadata;
         // `expire` writes no value, so in an `ivar` it ranks with the first value that it covers.
         for it in expiry_entries.iter_mut().filter(|it| it.is_conditional && cell.leaf == DataType::IVar) {
             let is_listed = |dot| covers.iter().any(|(_, cover)| it.has_cover(cover) && cover.dots.contains(&dot));
@@ -314,7 +333,7 @@ impl Store {
         let own = covers.filter(|it| entry.has_cover(it) && it.review_at == entry.expiry.at);
         let mut listed = own.flat_map(|it| &it.dots).copied();
         if !cell.is_whole_collection(element) {
-            return listed.any(|dot| self.survives(cell, dot));
+            return listed.any(|dot| self.survives(&cell.base(), dot));
         }
         let bounds: DotBounds = listed.chain([entry.dot]).collect();
         self.find_bounded(cell, &bounds, &DotBounds::default(), &mut DotBounds::default()).is_some()
@@ -330,12 +349,23 @@ impl Store {
         }
     }
 
-    fn expiry_entry(&self, cell: &Cell, entry: EntryRef, expiry: Expiry, span: Option<LifetimeSpan>) -> ExpiryEntry {
-        let (dot, is_conditional) = (self.dot(entry), is_conditional(self.payload(entry)));
+    pub(super) fn add_ttl_metadata(
+        &self,
+        metadata: &mut TtlMetadata,
+        cell: &Cell,
+        entry: EntryRef,
+        dot: Dot,
+        payload: &[u8],
+    ) {
+        let (expiry, span) = match ExpiryPayload::of_payload(payload) {
+            ExpiryPayload::Deadline(expiry, span) => (expiry, span),
+            ExpiryPayload::Cover(cover) => return metadata.covers.push((entry, cover)),
+        };
+        let is_conditional = is_conditional(payload);
         let claims = (cell.leaf == DataType::IVar).then(|| self.find(cell)).flatten().into_iter();
         let mut claims = claims.flat_map(|found| self.entries(found)).filter(|claim| precedes(self.dot(*claim), dot));
         let claim = claims.next_back().map(|claim| Stamp::of_payload(self.payload(claim)));
-        ExpiryEntry {
+        metadata.expiry_entries.push(ExpiryEntry {
             entry,
             dot,
             expiry,
@@ -345,7 +375,7 @@ impl Store {
             is_window: !is_conditional && span.is_some() && windows::is_window(cell, expiry),
             is_void: false,
             claim,
-        }
+        });
     }
 
     /// Iterates over the cells of a counter, oldest first: its original cell if that exists, then
@@ -466,18 +496,26 @@ impl TtlItem<'_> {
 
     /// Returns the TTL period in which `piece` expires, or `None` if no TTL applies to it.
     pub fn lifetime_of(&self, piece: ItemPiece) -> Option<&Lifetime> {
-        self.assigned_lifetime(piece).or_else(|| self.extension_of(self.listed_deadline(piece)?))
+        match self.assigned_lifetime(piece) {
+            Some(lifetime) if !lifetime.expiry.is_unbounded() || lifetime.is_open_generation(piece) => Some(lifetime),
+            without_ttl => self.listed_deadline(piece).map_or(without_ttl, |deadline| self.extension_of(deadline)),
+        }
+    }
+
+    /// Returns the lifetime that `piece` was written in.
+    fn own_lifetime(&self, piece: ItemPiece) -> Option<&Lifetime> {
+        match piece {
+            ItemPiece::Generation(born) => self.lifetime_at(Timestamp(born)),
+            ItemPiece::Entry(entry) => self.lifetime_by_expiry_entry(self.store.dot(entry)),
+        }
     }
 
     fn assigned_lifetime(&self, piece: ItemPiece) -> Option<&Lifetime> {
         let dot = self.dot_of(piece);
         let covered = |is_weak| self.covered.get(&(is_weak, dot)).map(|index| &self.lifetimes[*index]);
-        let own = || match piece {
-            ItemPiece::Generation(born) => self.lifetime_at(Timestamp(born)),
-            ItemPiece::Entry(_) => self.lifetime_by_expiry_entry(dot),
-        };
         let weak = || covered(true).filter(|lifetime| !self.wins_against_claims(piece, lifetime));
-        covered(false).or_else(|| own().into_iter().chain(weak()).min_by_key(|lifetime| lifetime.span.born))
+        covered(false)
+            .or_else(|| self.own_lifetime(piece).into_iter().chain(weak()).min_by_key(|lifetime| lifetime.span.born))
     }
 
     /// Returns whether `piece` is a value of a first-writer-wins register (`ivar`) and was written
@@ -623,7 +661,9 @@ impl TtlItem<'_> {
     pub fn metadata_replaced_by(&self, dots: &[Dot]) -> Vec<EntryRef> {
         let Some(current) = self.current() else { return Vec::new() };
         let covers = self.covers.iter().filter(|(_, cover)| {
-            current.includes(cover.time) && cover.dots.iter().all(|dot| dots.contains(dot) || self.is_removed(*dot))
+            current.includes(cover.time)
+                && !self.is_reservation(cover, current)
+                && cover.dots.iter().all(|dot| dots.contains(dot) || self.is_removed(*dot))
         });
         current.expiry_entries().chain(covers.map(|(entry, _)| *entry)).collect()
     }
@@ -671,7 +711,11 @@ impl TtlItem<'_> {
         }
         if self.cell.leaf == DataType::BCounter {
             let leases = store.leases(&self.cell.name);
-            entries.extend(leases.filter(|lease| lifetime.includes(lease.taken)).map(|lease| lease.entry));
+            entries.extend(
+                leases
+                    .filter(|lease| self.lifetime_at(lease.taken).is_some_and(|own| own.span == lifetime.span))
+                    .map(|lease| lease.entry),
+            );
         }
         entries
     }

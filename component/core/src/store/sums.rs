@@ -111,7 +111,8 @@ impl Store {
     }
 
     /// Returns up to `limit` counters that have totals from several writers below rank `until`.
-    /// Each counter comes with those writers, oldest first.
+    /// Each counter comes with those writers, oldest first. A sum has only one deadline, so a
+    /// counter with a fallback waits for a later round.
     pub fn counters_to_sum(&self, until: Rank, limit: usize) -> Vec<(Cell, Vec<WriterId>)> {
         let totals = || {
             let writers = self.writers.iter().filter(|(_, writer)| writer.id().rank() < until);
@@ -123,7 +124,8 @@ impl Store {
         let mut counters: BTreeMap<u32, BTreeSet<(Rank, WriterId)>> = BTreeMap::new();
         for entry in totals() {
             let first = *first_writers[entry.cell as usize].get_or_insert(entry.writer);
-            if first != entry.writer && (counters.len() < limit || counters.contains_key(&entry.cell)) {
+            let is_admitted = || counters.len() < limit && !self.has_fallback(&self.cells[entry.cell].cell);
+            if first != entry.writer && (counters.contains_key(&entry.cell) || is_admitted()) {
                 let both = [first, entry.writer].map(|index| self.writers.get(index).id());
                 counters.entry(entry.cell).or_default().extend(both.map(|writer| (writer.rank(), writer)));
             }

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 
 use crate::error::RequestError;
 use crate::ids::clock::Stamp;
-use crate::ids::dot::Dot;
 use crate::store::{EntryRef, ItemKey, ItemPiece, Lifetime, Store, TtlFormat, TtlItem, Write};
 use crate::time::Timestamp;
 use crate::types::register;
@@ -137,8 +136,8 @@ pub(super) fn span_of_write(
     (cell, element): (&Cell, &[u8]),
     current: Option<&Lifetime>,
 ) -> LifetimeSpan {
-    if let Some(&Lifetime { span, .. }) = current {
-        return LifetimeSpan { written: span.written.max(store.now()), ..span };
+    if let Some(current) = current {
+        return LifetimeSpan { born: current.start_to_continue(), written: current.span.written.max(store.now()) };
     }
     // Tombstones identify a lifetime by its start, so it must differ from that of a deleted one.
     let mut born = store.now();
@@ -208,7 +207,13 @@ pub fn write_item(
     {
         return Err(RequestError::NotYet);
     }
-    let generation = if has_spans && cell.leaf.is_counter() && expiry.is_some() { generation(&item, span) } else { 0 };
+    let has_generation = has_spans && cell.leaf.is_counter() && expiry.is_some();
+    let reservation = requested.filter(|_| has_generation).and_then(|ttl| item.reserve_generation(ttl, span));
+    let generation = match &reservation {
+        Some(cover) => cover.time.0,
+        None if has_generation => item.reserved_generation().unwrap_or_else(|| generation(&item, span)),
+        None => 0,
+    };
     let superseded = superseded(write, &item, cell, has_spans)?;
     let follows_deadline = has_spans && !item.lifetimes().is_empty();
 
@@ -222,6 +227,7 @@ pub fn write_item(
         _ if ttl.is_none() && write.created_dots() == made => Ok(()),
         Some(expiry) => {
             write_expiry_entry(write, (cell, element), expiry, has_spans.then_some(span))?;
+            reservation.iter().try_for_each(|cover| put_cover(write, (cell, element), cover))?;
             if !conditional.is_empty() {
                 // Overwriting the value made these entries void, so they were not replaced above.
                 conditional.into_iter().for_each(|dot| write.drop_dot(dot));
@@ -339,11 +345,7 @@ fn write_expiry_entry(
 
 /// Writes `cover`, which makes the values with the listed dots expire with the item. Does nothing
 /// if the list is empty. Dots beyond the size limit are left for a later call.
-pub(super) fn put_cover(
-    write: &mut Write<'_>,
-    (cell, element): (&Cell, &[u8]),
-    cover: &Cover,
-) -> Result<(), RequestError> {
+pub fn put_cover(write: &mut Write<'_>, (cell, element): (&Cell, &[u8]), cover: &Cover) -> Result<(), RequestError> {
     if cover.dots.is_empty() { Ok(()) } else { Ok(write.put(&cell.expiry(), &cover.payload(cell.leaf, element))?) }
 }
 
@@ -387,32 +389,6 @@ pub fn remove_all(write: &mut Write<'_>, expiry_cell: &Cell) {
     items.iter().rev().for_each(|(cell, element)| remove(write, cell, element));
 }
 
-/// The deadline that some of an item's values keep when their TTL is removed.
-pub struct Fallback {
-    item: ItemKey,
-    cover: Cover,
-}
-
-impl Fallback {
-    /// Returns the fallbacks to write before the expiry entries `ended` are removed.
-    pub fn all(store: &Store, ended: &[Dot]) -> Vec<Self> {
-        let entries = ended.iter().flat_map(|dot| store.entries_within(dot.writer, dot.seq.0, dot.seq.0));
-        let items: BTreeSet<ItemKey> = entries.map(|entry| store.item_key(entry)).collect();
-        let mut all = Vec::new();
-        for item @ (cell, element) in items.iter().filter(|(cell, element)| !cell.is_whole_collection(element)) {
-            let covers = store.item(cell, element).fallbacks_for(ended);
-            all.extend(covers.into_iter().map(|cover| Self { item: item.clone(), cover }));
-        }
-        all
-    }
-
-    /// Writes the cover that holds the deadline.
-    pub fn write(&self, write: &mut Write<'_>) -> Result<(), RequestError> {
-        let (cell, element) = &self.item;
-        put_cover(write, (cell, element), &self.cover)
-    }
-}
-
 /// Entries that were written without knowledge of their item's TTL, and must be made to expire with
 /// the item.
 #[derive(Debug)]
@@ -421,9 +397,8 @@ pub struct Uncovered(Cover);
 impl Uncovered {
     /// Returns the entries of an item that were written without knowledge of its TTL, if there are
     /// any and the deadline has not passed.
-    pub fn find(store: &Store, (cell, element): &ItemKey) -> Option<Self> {
-        let item = store.item(cell, element);
-        let lifetime = governing_lifetime(store, &item, cell).filter(|lifetime| !lifetime.expiry.is_lifted)?;
+    pub fn find(store: &Store, item: &TtlItem<'_>, cell: &Cell) -> Option<Self> {
+        let lifetime = governing_lifetime(store, item, cell).filter(|lifetime| !lifetime.expiry.is_lifted)?;
         let (time, review_at, mut dots) = (lifetime.span.born.max(store.now()), lifetime.expiry.at, item.uncovered());
         dots.retain(|dot| item.needs_weak_cover(*dot, lifetime));
         // These entries may already have expired under an earlier deadline that this replica has

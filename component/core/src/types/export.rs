@@ -66,7 +66,9 @@ pub(super) fn of_value(store: &Store, found: CellRef) -> Vec<ExportPiece> {
 /// Returns the deadline of the set, map or pair that `cell` belongs to.
 pub(super) fn key_deadline(store: &Store, cell: &Cell) -> Option<Timestamp> {
     let may_have_one = store.has_ttls() && collection::is_collection(cell.key_type);
-    may_have_one.then(|| store.key_ttl(&Cell::of_key(&cell.name, cell.key_type))?.deadline()).flatten()
+    let key = may_have_one.then(|| Cell::of_key(&cell.name, cell.key_type))?;
+    let ttl = store.key_ttl(&key)?;
+    ttl.deadline().or_else(|| super::key_expiry::fallback_deadline(store, &key, &ttl))
 }
 
 /// Groups adjacent values that have the same attributes, up to the size of a piece.

@@ -15,7 +15,14 @@ const EXPIRY_ENTRIES_MAX: usize = 16;
 /// Returns the deadline of a whole set, map or pair that exists.
 pub fn deadline(store: &Store, key: &Cell) -> Option<Timestamp> {
     let ttl = store.key_ttl(key)?;
-    ttl.deadline().filter(|_| exists(store, key, ttl.current.as_ref()))
+    ttl.deadline().or_else(|| fallback_deadline(store, key, &ttl)).filter(|_| exists(store, key, ttl.current.as_ref()))
+}
+
+/// Returns the deadline of the key's fallback, if a short scan shows that it applies to all values.
+pub(super) fn fallback_deadline(store: &Store, key: &Cell, ttl: &KeyTtl) -> Option<Timestamp> {
+    let fallback = ttl.fallback.as_ref().filter(|_| !store.is_large(&key.name, key.key_type))?;
+    let mut dots = store.contents(key).map(|entry| store.dot(entry));
+    dots.all(|dot| fallback.bounds.includes(dot) || ttl.hidden.includes(dot)).then_some(fallback.lifetime.expiry.at)
 }
 
 /// Returns whether `key` has a visible value. Tries a value of the current lifetime first, which
@@ -182,11 +189,13 @@ pub fn cover(write: &mut Write<'_>, key: &Cell, time: Timestamp, dots: &[Dot]) -
 }
 
 /// Returns another cell in which to increment a counter field, if the writer's total in `cell` has
-/// expired with the key. The writer then counts from zero, and the expired total stays intact.
+/// expired with the key or has a fallback deadline. The writer then counts from zero, and the former
+/// total stays intact.
 pub fn counter_cell(write: &Write<'_>, cell: &Cell) -> Option<Cell> {
     let store = write.store();
-    let ttl = store.expired_key(cell)?;
-    let is_hidden = |found| store.entry_of_writer(found, write.writer()).map(|own| ttl.hidden.includes(store.dot(own)));
+    let ttl = store.key_ttl(cell).filter(|ttl| !ttl.ended.is_empty() || ttl.fallback.is_some())?;
+    let is_closed = |dot| ttl.hidden.includes(dot) || ttl.fallback.as_ref().is_some_and(|own| own.bounds.includes(dot));
+    let is_hidden = |found| store.entry_of_writer(found, write.writer()).map(|own| is_closed(store.dot(own)));
     is_hidden(store.find(cell)?).filter(|is_hidden| *is_hidden)?;
     let (newest, found) = store.generations(cell).last()?;
     let is_usable = is_hidden(found) != Some(true) && cell.generation == 0;

@@ -55,6 +55,8 @@ pub struct Drawn {
 impl Key {
     pub fn draw(rng: &mut SimRng, index: usize) -> Self {
         let (data_type, field_type) = pick(rng, &SHAPES);
+        // The two types differ only in decrements, which no client sends.
+        let data_type = if data_type == "pncounter" && index % 2 == 1 { "bcounter" } else { data_type };
         Self {
             name: format!("k{index}"),
             data_type,
@@ -76,8 +78,7 @@ impl Key {
 
     pub fn ttl_scope(&self) -> TtlScope {
         match self.ttl_use {
-            _ if self.is_whole => TtlScope::WholeKey,
-            TtlUse::IfNone if !self.overwrites() => TtlScope::Window,
+            TtlUse::IfNone if !self.overwrites() && !self.is_whole => TtlScope::Window,
             TtlUse::IfNone | TtlUse::Sliding | TtlUse::Never => TtlScope::Item,
         }
     }

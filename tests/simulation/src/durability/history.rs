@@ -61,11 +61,10 @@ pub struct Operation {
 /// What the TTLs in a key's requests apply to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TtlScope {
+    /// An item, or a whole set or map.
     Item,
     /// A counter whose writes all have `ttl_if_none`.
     Window,
-    /// A whole set or map. Its values are written without a TTL, and `expire` follows.
-    WholeKey,
 }
 
 #[derive(Clone, Debug)]
@@ -113,7 +112,6 @@ impl KeyHistory {
             TtlScope::Item => it.deadline,
             // The window can have any write's TTL, but it began no later than this write.
             TtlScope::Window => it.deadline.map(|deadline| deadline - it.at + last.at.min(it.at)),
-            TtlScope::WholeKey => None,
         });
         deadlines.max().is_some_and(|latest| latest + self.skew_ms + LOGICAL_MS <= now)
     }

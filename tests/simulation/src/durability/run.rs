@@ -480,7 +480,8 @@ impl<'m> Run<'m> {
             let (mut digests, mut is_settled) = (Vec::new(), self.faults.is_empty());
             for node in self.cluster.in_phase(SimNodePhase::Awake) {
                 let status = self.get(node, &get_request("/v1/status"))?;
-                is_settled &= status["complete"] == true && status["unsettled"] == 0;
+                // A write that died unconfirmed can keep `complete` false for a whole retention.
+                is_settled &= self.cluster.node(node).serve_anyone && status["unsettled"] == 0;
                 digests.push(status["root"].clone());
             }
             agreements = if is_settled && digests.iter().all(|it| *it == digests[0]) { agreements + 1 } else { 0 };

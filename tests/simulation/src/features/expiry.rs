@@ -232,8 +232,17 @@ impl ItemChecker<'_> {
         })
     }
 
+    /// Returns whether `write` had a TTL, and every deadline that anyone set for its item has
+    /// passed. No race excuses such a write from expiring.
+    pub fn has_outlived_every_ttl(&self, write: usize) -> bool {
+        self.item.ttls.has(write) && self.ttls().all(|ttl| self.item.deadline(ttl) <= self.clock)
+    }
+
     /// Returns whether `write` has expired under every deadline that may apply to it.
     pub fn must_be_expired(&self, write: usize) -> bool {
+        if self.has_outlived_every_ttl(write) && self.known.must == self.known.may {
+            return true;
+        }
         // A replica that has a write also has the TTL that was sent with it. Counters are the
         // exception: each entry holds its writer's running total, so an increment can arrive inside
         // a later total, without its TTL.

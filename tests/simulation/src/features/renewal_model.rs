@@ -196,6 +196,9 @@ impl RenewalChecker<'_> {
     /// Returns whether every TTL has passed, and one of them certainly applied to `write`.
     fn must_be_expired(&self, write: usize) -> bool {
         let (history, ttls) = (&self.history, self.ttls());
+        if history.has_outlived_every_ttl(write) && history.known.must == history.known.may {
+            return true;
+        }
         let is_early = |event| ttls.all(|ttl| self.is_before(event, self.deadline(ttl)));
         let was_merged = |it| history.item.settled.has(it) && ttls.all(|ttl| history.event(ttl).merged_with.has(it));
         let applies = |ttl, it| self.is_ordered(ttl, it) || (was_merged(it) && history.item.settled.has(ttl));

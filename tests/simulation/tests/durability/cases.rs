@@ -362,8 +362,10 @@ fn deletion_ends_the_ttl_of_a_key_whose_values_are_in_transit() {
     pair.write(active, "orset", &[json!({"delete": true})]);
     pair.write(active, "orset", &[json!({"add": [500]})]);
     pair.cluster.reconnect(other);
-    pair.run(60_000);
+    pair.run(15_000);
     assert_eq!([active, other].map(|it| pair.read(it, "orset")), [0; 2].map(|_| json!([1, 500])));
+    pair.run(45_000);
+    assert_eq!([active, other].map(|it| pair.read(it, "orset")), [0; 2].map(|_| json!([500])));
 }
 
 #[test]

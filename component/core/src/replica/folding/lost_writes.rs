@@ -75,11 +75,14 @@ impl LostWrites {
             // current id, an old deadline would expire what clients have written since the outage.
             node.use_fresh_writer(turn);
         }
-        let mut moved = Vec::new();
+        let mut moved: Vec<(Dot, Cell, _)> = Vec::new();
         for (dot, cell, payload) in dropped {
             let is_value = cell.has_value()
                 || SystemCatalog::of(&cell).is_some_and(|(catalog, _)| catalog != SystemCatalog::Rights)
                 || (cell.leaf == DataType::Expiry && !request::is_cell(&cell));
+            // The deadline of a retried write also applies to the earlier values of its writer.
+            let is_needed = !self.was_retried_elsewhere(node, dot)
+                || (cell.leaf == DataType::Expiry && moved.iter().any(|(_, value, _)| value.name == cell.name));
             if cell.leaf.is_counter() {
                 let (amount, revoked) = self.missing_amount(node, dot, &cell, total::amount(cell.leaf, &payload));
                 let writer = node.own_writer(turn);
@@ -90,8 +93,7 @@ impl LostWrites {
                     node.counts.rescued += 1;
                     moved.push((dot, cell, payload));
                 }
-            } else if is_value && node.was_folded_without(dot) != Some(false) && !self.was_retried_elsewhere(node, dot)
-            {
+            } else if is_value && node.was_folded_without(dot) != Some(false) && is_needed {
                 // Keep the original timestamp and replace nothing, so that the value stays
                 // concurrent with remote writes made meanwhile.
                 node.correct(|write| Ok(write.put(&cell, &payload)?), turn);

@@ -4,14 +4,15 @@
 //! increment for longer than its TTL, and a deleted window cannot reach the next one. Any other TTL
 //! merges with the windows that it overlaps, since they yield to it.
 
+use std::cmp::Reverse;
+
 use super::{ExpiryEntry, Lifetime, TtlItem};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::Expiry;
 
-/// Returns whether an increment of `cell` with this TTL begins or continues a window. The leases of
-/// a bounded counter belong to a period of time, so its lifetimes must not overlap.
+/// Returns whether an increment of `cell` with this TTL begins or continues a window.
 pub(super) fn is_window(cell: &Cell, expiry: Expiry) -> bool {
-    cell.leaf.is_counter() && cell.leaf != DataType::BCounter && expiry.is_if_none()
+    cell.leaf.is_counter() && expiry.is_if_none()
 }
 
 /// Merges the last lifetime with the earlier windows that it overlaps, unless it is one too.
@@ -41,8 +42,14 @@ impl Lifetime {
 impl TtlItem<'_> {
     /// Returns the oldest running window. One that was deleted, and has returned with a concurrent
     /// increment, comes last.
+    ///
+    /// A bounded counter uses the window that ends last. A decrement may spend the units of any
+    /// window, and they could be spent again if it expired before them.
     pub(super) fn current_window(&self) -> Option<&Lifetime> {
-        self.running().min_by_key(|it| self.store.has_seen_deleted(&self.cell, self.element, it.span.born))
+        self.running().min_by_key(|window| {
+            let end = (self.cell.leaf == DataType::BCounter).then_some(Reverse(window.expiry.at));
+            (self.store.has_seen_deleted(&self.cell, self.element, window.span.born), end)
+        })
     }
 
     /// Returns whether all of the item's values and TTLs belong to windows.

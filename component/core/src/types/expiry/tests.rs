@@ -178,8 +178,8 @@ fn slow_peer_does_not_apply_old_ttl_to_new_write() {
     assert_eq!(writer.store.entry_count(), 3, "the value, its marker and the old expiry entry");
 
     slow.store.join(&writer_chunk(&writer, 1));
-    let item = slow.store.take_changed_items().pop_first().unwrap();
-    assert!(Uncovered::find(&slow.store, &item).is_none());
+    let (item, _) = slow.store.take_changed_items().pop_first().unwrap();
+    assert!(Uncovered::find(&slow.store, &slow.store.item(&item.0, &item.1), &item.0).is_none());
 }
 
 #[test]
@@ -375,9 +375,10 @@ fn first_ttl_covers_existing_and_concurrent_totals() {
     run(&mut right, counter, r#"{"increment":0,"expires_in":10}"#);
     run(&mut left, counter, r#"{"increment":1}"#);
     let key = (Cell::of_key("key", counter), Vec::new());
-    assert!(Uncovered::find(&right.store, &key).is_none());
+    assert!(Uncovered::find(&right.store, &right.store.item(&key.0, &key.1), &key.0).is_none());
     right.merge_from(&left);
-    let uncovered = Uncovered::find(&right.store, &key).expect("the new total has missed the TTL");
+    let uncovered = Uncovered::find(&right.store, &right.store.item(&key.0, &key.1), &key.0)
+        .expect("the new total has missed the TTL");
     let mut write = Write::begin(&mut right.store, WriterId(2), usize::MAX);
     uncovered.cover(&mut write, &key).unwrap();
     write.commit();
@@ -580,7 +581,8 @@ fn observed_delete_keeps_ttl_of_remaining_totals() {
     run(&mut other, counter, r#"{"increment":5}"#);
     right.merge_from(&other);
     let key = (Cell::of_key("key", counter), Vec::new());
-    let uncovered = Uncovered::find(&right.store, &key).expect("the total has missed the TTL");
+    let uncovered =
+        Uncovered::find(&right.store, &right.store.item(&key.0, &key.1), &key.0).expect("the total has missed the TTL");
     let mut write = Write::begin(&mut right.store, WriterId(2), usize::MAX);
     uncovered.cover(&mut write, &key).unwrap();
     write.commit();

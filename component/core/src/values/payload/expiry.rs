@@ -101,6 +101,16 @@ impl Expiry {
         !self.is_lifted && self.stamp.0 <= TIME_END
     }
 
+    /// Returns whether this only records a write that followed a deadline, and had no TTL.
+    pub fn is_unbounded(self) -> bool {
+        self.is_lifted && self.stamp == Stamp(0)
+    }
+
+    /// Returns whether a request has removed the TTL.
+    pub fn is_removal(self) -> bool {
+        self.is_lifted && !self.is_unbounded()
+    }
+
     /// Returns when this TTL was set.
     pub fn set_at(self) -> Timestamp {
         if self.is_if_none() { Timestamp(TIME_END - self.stamp.0) } else { self.stamp.time() }

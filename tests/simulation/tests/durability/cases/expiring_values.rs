@@ -143,3 +143,103 @@ fn counter_resets_if_the_first_caller_sets_its_ttl() {
         }
     }
 }
+
+/// Returns a write with a TTL of 40 s, and a later request that replaces its expiry entry.
+fn replaced_deadlines() -> [(&'static str, Vec<Value>, Value); 4] {
+    let expire = || json!({"expire": true, "expires_in": 40});
+    [
+        ("gcounter", hit(1, 40).into(), hit(2, 40)[0].clone()),
+        ("pncounter", vec![json!({"increment": 1, "expires_in": 40})], json!({"increment": 2})),
+        ("lwwregister", vec![json!({"set": 1, "expires_in": 40})], expire()),
+        ("orset", vec![json!({"add": [1]}), expire()], json!({"add": [2]})),
+    ]
+}
+
+#[test]
+fn value_expires_although_a_deletion_had_only_its_deadline() {
+    for (data_type, first, later) in replaced_deadlines() {
+        let mut pair = Pair::new();
+        let (active, other) = (pair.active, pair.other);
+        let deleter = join(&mut pair.cluster, "deleter", false);
+        pair.run(5_000);
+        pair.cluster.plan.loss = 1_000;
+        pair.write(active, data_type, &first);
+        let saved = pair.cluster.save_whole(active).expect("a save");
+        saved.iter().for_each(|part| pair.cluster.load(other, part).expect("a load"));
+        let frames = pair.last_write(if data_type == "orset" { active } else { other }, data_type, later);
+        pair.cluster.receive(deleter, &frames).expect("a call");
+        pair.write(deleter, data_type, &[json!({"delete": true})]);
+        pair.cluster.plan.loss = 0;
+        for node in [active, other] {
+            pair.cluster.wake(node, crate::AWAKE_MS).expect("a wake");
+        }
+        pair.run(30_000);
+        assert_ne!(pair.read(deleter, data_type), Value::Null, "{data_type}");
+        pair.run(12_000);
+        assert_eq!(
+            [active, other, deleter].map(|it| pair.read(it, data_type)),
+            [const { Value::Null }; 3],
+            "{data_type}"
+        );
+    }
+}
+
+#[test]
+fn value_expires_although_a_replica_that_missed_its_ttl_keeps_writing() {
+    for (data_type, expected) in [("gcounter", json!(1_010)), ("orset", json!([1_000]))] {
+        let write = |number: u64, seconds: Option<u64>| match (data_type, seconds) {
+            ("orset", None) => vec![json!({"add": [number]})],
+            ("orset", _) => vec![json!({"add": [number]}), json!({"expire": true, "expires_in": seconds})],
+            (_, None) => vec![json!({"increment": number})],
+            (_, _) => vec![json!({"increment": number, "expires_in": seconds})],
+        };
+        let mut pair = Pair::new();
+        let (active, other) = (pair.active, pair.other);
+        pair.write(active, data_type, &write(1, Some(1)));
+        pair.run(2_000);
+        pair.write(other, data_type, &write(10, None));
+        pair.cluster.disconnect(other);
+        pair.write(active, data_type, &write(100, Some(2)));
+        pair.run(3_000);
+        pair.write(other, data_type, &write(1_000, None));
+        pair.cluster.reconnect(other);
+        for ms in [6_000, 90_000] {
+            pair.run(ms);
+            assert_eq!(pair.read_both(data_type), [expected.clone(), expected.clone()]);
+        }
+    }
+}
+
+#[test]
+fn folding_does_not_mix_a_fallback_with_newer_increments() {
+    let field = |by: u64| json!({"update": {"f": {"type": "gcounter", "increment": by}}});
+    let mut pair = Pair::new();
+    let (active, other) = (pair.active, pair.other);
+    pair.write(active, "map", &[field(1), json!({"expire": true, "expires_in": 1_000})]);
+    pair.cluster.plan.loss = 1_000;
+    pair.write(other, "map", &[field(2)]);
+    pair.write(active, "map", &[json!({"delete": true})]);
+    pair.write(active, "map", &[field(500)]);
+    pair.cluster.plan.loss = 0;
+    for (ms, count) in [(900_000, 502), (200_000, 500)] {
+        pair.run(ms);
+        assert_eq!(pair.read(active, "map"), json!({"f": {"gcounter": count}}));
+    }
+}
+
+#[test]
+fn windows_of_a_bounded_counter_expire_separately_and_return_no_spent_unit() {
+    for (spent, rest) in [(0, 10), (11, 0)] {
+        let mut pair = Pair::new();
+        let (active, other) = (pair.active, pair.other);
+        pair.cluster.disconnect(other);
+        pair.write(active, "bcounter", &hit(1, 40));
+        pair.run(20_000);
+        pair.write(other, "bcounter", &hit(10, 40));
+        pair.cluster.reconnect(other);
+        pair.run(10_000);
+        assert_eq!(pair.retry("bcounter", json!({"decrement": spent}), "required").0, 200);
+        pair.run(15_000);
+        assert_eq!(pair.read_both("bcounter"), [rest; 2]);
+    }
+}

@@ -9,7 +9,7 @@ const RETRY: (&str, &str) = ("dayfly-retry", "true");
 
 impl Pair {
     /// Repeats a held request as a host does. Returns its status, and how long it was held.
-    fn retry(&mut self, data_type: &str, operation: Value, broker: &str) -> (u16, u64) {
+    pub(super) fn retry(&mut self, data_type: &str, operation: Value, broker: &str) -> (u16, u64) {
         let mut request = batch(data_type, &[operation], &[KEY, RETRY, ("dayfly-broker", broker)]);
         for waited_ms in (0..5_000).step_by(10) {
             let response = self.cluster.query(self.other, &request).expect("a call");
@@ -69,4 +69,21 @@ fn retry_waits_only_briefly_for_a_silent_broker() {
     pair.cluster.plan.loss = 1_000;
     assert_eq!(pair.retry("gcounter", json!({"increment": 1}), "preferred"), (200, 750));
     assert_eq!(pair.read(pair.other, "gcounter"), 1);
+}
+
+/// The history that `tests/model/retries.rs` finds. No result keeps all rules, and the store keeps a
+/// value rather than none.
+#[test]
+fn retry_that_overwrites_a_later_login_counts_as_a_new_write() {
+    let (mut pair, headers) = (Pair::new(), [KEY, RETRY, ("dayfly-broker", "optional")]);
+    let (active, other, login) = (pair.active, pair.other, [json!({"set": "first"})]);
+    pair.cluster.disconnect(other);
+    assert_eq!(pair.send(active, "lwwregister", &login, &headers[..1]), Value::Null);
+    pair.write(active, "lwwregister", &[json!({"delete": true})]);
+    pair.write(other, "lwwregister", &[json!({"set": "second"})]);
+    assert_eq!(pair.send(other, "lwwregister", &login, &headers[..2]), "not_yet");
+    assert_eq!(pair.send(other, "lwwregister", &login, &headers), Value::Null);
+    pair.cluster.reconnect(other);
+    pair.run(10_000);
+    assert_eq!([active, other].map(|node| pair.read(node, "lwwregister")), ["first"; 2]);
 }

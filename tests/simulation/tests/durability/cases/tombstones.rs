@@ -21,7 +21,7 @@ impl Pair {
     }
 
     /// Writes and suspends the replica. Returns the frames, for the caller to deliver.
-    fn last_write(&mut self, node: SimNodeId, data_type: &str, operation: Value) -> Vec<Vec<u8>> {
+    pub(super) fn last_write(&mut self, node: SimNodeId, data_type: &str, operation: Value) -> Vec<Vec<u8>> {
         let response = self.cluster.query(node, &super::batch(data_type, &[operation], &[])).expect("a call");
         assert_eq!(response.status, 200);
         let flushed = self.cluster.with_core(node, |replica, turn| replica.suspend(turn)).expect("a call");
@@ -66,9 +66,8 @@ fn deleted_ttl_does_not_return_after_all_witnesses_have_died() {
             });
             pair.run(80_000);
             let value = pair.read(survivor, data_type).to_string();
-            // The concurrent write keeps the deadline of an item, but not that of a whole key.
-            let expected = if first.len() == 1 { &["500"][..] } else { &["502", "[2,500]"] };
-            if !expected.iter().any(|it| value.contains(it)) {
+            // The concurrent write has kept its deadline.
+            if value.replace(|it: char| !it.is_ascii_digit(), "") != "500" {
                 lost.push(format!("{meeting}, merged: {is_merged}: {} reads {value}", json!(first)));
             }
         }
