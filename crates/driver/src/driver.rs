@@ -32,7 +32,7 @@ use crate::host::{BrokerOutcome, Effects, FrameId, Host, Now, Receipt, Timestamp
 use crate::log_replay::LogReplay;
 use crate::messages::IncomingMessages;
 use crate::parked::ParkedRequests;
-use crate::policy::{Grant, Lease, Policy};
+use crate::policy::{Grant, Lease, Policy, SETTLE_MAX};
 use crate::rejection_watch::RejectionWatch;
 use crate::responses::PendingResponses;
 use crate::saves::Saves;
@@ -174,6 +174,8 @@ pub struct Driver<H: Host> {
     /// Wall-clock time until which the replica has announced that it stays awake, or `None` while
     /// frozen.
     awake_until: Option<Duration>,
+    /// Wall-clock time until which the replica could have run, if it froze by itself.
+    granted_until: Duration,
     /// Whether the broker was disconnected at the last call to the component's `wake`. If so, peers
     /// have not been notified of how long this replica stays awake.
     is_unannounced: bool,
@@ -243,6 +245,7 @@ impl<H: Host> Driver<H> {
             is_ticking: false,
             tick_after: Duration::ZERO,
             awake_until: None,
+            granted_until: Duration::ZERO,
             is_unannounced: false,
             extend_until: None,
             idle_timeout: None,
@@ -655,6 +658,12 @@ impl<H: Host> Driver<H> {
     /// is frozen.
     pub fn awake_until_ms(&self) -> Option<Timestamp> {
         self.awake_until.map(millis)
+    }
+
+    /// Returns how long a freeze waits for the broker. One that begins early can use the rest of
+    /// its period, because giving up costs an inbox check after the next wake.
+    pub fn freeze_patience(&self, now: Now) -> Duration {
+        self.granted_until.saturating_sub(now.wall).clamp(self.policy.lease.freeze_patience(), SETTLE_MAX)
     }
 
     /// Returns whether the replica is frozen or has left the cluster.

@@ -554,8 +554,9 @@ impl EventLoop {
                 }
                 Task::Connect => self.component.connection.begin_attaching(),
                 Task::Disconnect => {
+                    let patience = self.component.driver.freeze_patience(self.component.clock.now());
                     if let Some(link) = self.component.connection.take_link()
-                        && timeout(self.component.options.lease.freeze_patience(), link.detach()).await.is_err()
+                        && timeout(patience, link.detach()).await.is_err()
                     {
                         self.component.driver.abandoned_link();
                     }

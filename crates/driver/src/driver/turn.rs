@@ -138,6 +138,7 @@ impl<H: Host> Driver<H> {
         // The component never announces that it will be awake for more than `AWAKE_MAX`. Apply the
         // same cap here, so that the replica freezes by the time that its peers expect.
         self.awake_until = Some(until.min(now.wall + AWAKE_MAX));
+        self.granted_until = Duration::ZERO;
         let announced = self.short.as_mut().map_or(until, |short| short.announce(until, self.held_until, now));
         Task::Wake(millis(announced))
     }
@@ -369,7 +370,8 @@ impl<H: Host> Driver<H> {
                     return Last(self.awake_until(now.wall + Duration::from_millis(awake_ms), now));
                 }
                 self.finish_invocation(false, now);
-                self.begin_drain(false, self.policy.lease.freeze_patience(), now);
+                self.granted_until = self.awake_until.unwrap_or_default();
+                self.begin_drain(false, self.freeze_patience(now), now);
                 if let DriverPhase::Draining(drain) = &mut self.phase {
                     drain.is_notified = true;
                 }
