@@ -168,6 +168,25 @@ fn request_fails_before_a_short_timeout() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
+fn request_that_overtakes_the_invoke_event_fails_before_the_timeout() -> Result<()> {
+    let (silent, code) = (TcpListener::bind("127.0.0.1:0")?, FunctionCode::layer_test_handler()?);
+    let broker = format!("amqp://guest:guest@{}/", silent.local_addr()?);
+    let function =
+        SimulatedFunction::start_with_timeout(&code, "early", &[("DAYFLY_BROKER", &broker)], Duration::from_secs(3))?;
+    let mut stream = TcpStream::connect(function.layer_url()?.trim_start_matches("http://"))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    write!(stream, "GET {COUNTER} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")?;
+    function.invoke(json!({"sleep_ms": 2_900}))?;
+    // On a busy machine, the function may have been frozen just before the response.
+    function.begin(json!({"sleep_ms": 2_500}))?;
+    let response = std::io::read_to_string(stream)?;
+    // Without the function's timeout, the request would end with that of the broker connection.
+    ensure!(response.starts_with("HTTP/1.1 503") && !response.contains("did not respond within"), "{response}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn token_keys_apply_to_the_handler() -> Result<()> {
     let dayfly = |arguments: &[&str], keys: Option<&str>| -> Result<String> {
         let variables = keys.map(|keys| ("DAYFLY_TOKEN_KEYS", keys));

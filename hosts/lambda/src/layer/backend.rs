@@ -1,7 +1,7 @@
 //! Connects the HTTP server to the replica, and ensures that the replica is suspended whenever
 //! Lambda may freeze the process.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use dayfly_engine::{Replica, Watched, error_response};
 use dayfly_server::metrics::{self, Exposition, ObservedReplica, ResponseCounts};
 use dayfly_server::{HttpServerError, Readiness, ReplicaBackend, Woken, lifecycle};
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::host::LambdaHost;
 use crate::lifecycle::{DEADLINE_MARGIN_MS, ReplicaUnavailable, instant, now_ms};
@@ -70,8 +70,8 @@ struct LayerBackendState {
     responses: ResponseCounts,
     /// Whether a watch has kept the replica awake at a time when Lambda could freeze the process.
     was_left_awake: AtomicBool,
-    /// When Lambda will end the handler that is known to be running, or 0.
-    timeout_at_ms: AtomicU64,
+    /// When Lambda will end the handler that is known to be running.
+    timeout_at_ms: watch::Sender<Option<u64>>,
 }
 
 impl LayerBackend {
@@ -87,11 +87,21 @@ impl LayerBackend {
 
     /// Sets when Lambda will end the running handler, or that none is known to be running.
     pub fn set_timeout(&self, at_ms: Option<u64>) {
-        self.0.timeout_at_ms.store(at_ms.unwrap_or(0), Ordering::SeqCst);
+        self.0.timeout_at_ms.send_replace(at_ms);
     }
 
     fn timeout_at_ms(&self) -> Option<u64> {
-        Some(self.0.timeout_at_ms.load(Ordering::SeqCst)).filter(|at| *at > now_ms())
+        self.0.timeout_at_ms.borrow().filter(|at| *at > now_ms())
+    }
+
+    /// Waits until the handler is about to time out. Its first request can overtake the `INVOKE`
+    /// event, so that time may become known only during the wait.
+    async fn await_last_response(&self) {
+        let mut timeouts = self.0.timeout_at_ms.subscribe();
+        let known = timeouts.wait_for(|at| *at > Some(now_ms() + LAST_RESPONSE_MS)).await.map(|at| *at);
+        if let Ok(Some(at)) = known {
+            sleep_until(instant(at - LAST_RESPONSE_MS)).await;
+        }
     }
 
     /// Waits for the requests in progress until `deadline`, and then for the replica to suspend as
@@ -182,11 +192,11 @@ impl LayerBackend {
 
 impl ReplicaBackend for LayerBackend {
     async fn invoke(&self, name: Option<&str>, request: Request) -> Result<Response, HttpServerError> {
-        let result = match self.timeout_at_ms().filter(|at| *at > now_ms() + LAST_RESPONSE_MS) {
-            Some(at) => timeout_at(instant(at - LAST_RESPONSE_MS), self.serve(name, request)).await,
-            None => Ok(self.serve(name, request).await),
+        let result = tokio::select! {
+            biased;
+            result = self.serve(name, request) => result,
+            () = self.await_last_response() => Err(HttpServerError::InDoubt),
         };
-        let result = result.unwrap_or(Err(HttpServerError::InDoubt));
         let Some(at) = self.timeout_at_ms() else { return result };
         let replica = || self.replicas().pop().map(|it| it.name().to_owned()).unwrap_or_default();
         let mut response = result.unwrap_or_else(|error| error_response(&replica(), &HostError::from(error)));
