@@ -281,9 +281,14 @@ impl RecoveryCluster {
             let roots: BTreeSet<&str> = states.iter().filter_map(|(status, _)| status["root"].as_str()).collect();
             let has_all = |(status, visits): &(Value, u64)| {
                 let keys = KEYS + u64::from(*visits > 0);
-                status["complete"] == true && status["keys"] == keys && (least..=most).contains(visits)
+                // A crash loses unsaved batches. If a later one survives in an inbox, the replicas
+                // see the gap, and rightly report that writes are missing.
+                let may_lack_writes = self.overwritten > 0;
+                (may_lack_writes || status["complete"] == true)
+                    && status["keys"] == keys
+                    && (least..=most).contains(visits)
             };
-            if roots.len() == 1 && states.iter().all(has_all) {
+            if roots.len() == 1 && states.iter().all(has_all) && self.urls().all(is_ready) {
                 return Ok(());
             }
             if Instant::now() >= until {
@@ -328,6 +333,10 @@ fn state(url: &str) -> Result<(Value, u64)> {
     let visits =
         if visits.status == 200 { visits.value()?.as_u64().context("the visit count is not a number")? } else { 0 };
     Ok((status.json()?, visits))
+}
+
+fn is_ready(url: &str) -> bool {
+    RawHttpClient::new(url).and_then(|mut client| client.get("/readyz")).is_ok_and(|it| it.status == 200)
 }
 
 fn increment(mut client: RawHttpClient) -> Result<(u16, String)> {
