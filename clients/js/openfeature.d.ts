@@ -22,7 +22,7 @@ export interface DayflyProviderOptions {
   fresh?: Freshness;
   /**
    * Whether to watch the flags. The watch keeps the process alive until `OpenFeature.close()`.
-   * Default: true, except inside AWS Lambda and for a Lambda function URL.
+   * Default: true, except inside AWS Lambda or an edge runtime, and for a Lambda function URL.
    */
   watch?: boolean;
 }

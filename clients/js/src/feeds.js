@@ -1,13 +1,42 @@
+import { isEdgeRuntime } from "./platform.js";
 import { SharedFeed } from "./shared-feed.js";
 import { SingleFeed } from "./single-feed.js";
 
 /** @typedef {import("./subscription.js").Subscription} Subscription */
 
 /**
+ * @param {import("./transport.js").Transport} transport
+ * @param {import("./local.js").Local} [local]
+ */
+export function createFeeds(transport, local) {
+  return isEdgeRuntime() && !local ? new SeparateFeeds(transport) : new Feeds(transport, local);
+}
+
+/** Gives each subscription its own connection, which ends with the request that opened it. */
+class SeparateFeeds {
+  #transport;
+  /** @type {WeakMap<Subscription, SingleFeed>} A cancelled request never removes its subscriptions. */
+  #feeds = new WeakMap();
+
+  constructor(/** @type {import("./transport.js").Transport} */ transport) {
+    this.#transport = transport;
+  }
+
+  add(/** @type {Subscription} */ subscription) {
+    this.#feeds.set(subscription, new SingleFeed(this.#transport, subscription));
+  }
+
+  remove(/** @type {Subscription} */ subscription) {
+    this.#feeds.get(subscription)?.remove();
+    this.#feeds.delete(subscription);
+  }
+}
+
+/**
  * Assigns a client's subscriptions to connections. A lone watch gets an event stream, which needs
  * no request per change. From the second on they share a connection, since a browser has only six.
  */
-export class Feeds {
+class Feeds {
   #transport;
   /** @type {Map<Subscription, SingleFeed | SharedFeed>} */
   #feeds = new Map();

@@ -24,7 +24,8 @@ export class FlagSource {
   #prefix;
   #read;
   #listener;
-  #stop = new AbortController();
+  /** @type {AbortController | undefined} An edge runtime can create one only during a request. */
+  #stop;
   /** @type {FlagStatus} */
   #status = "ready";
   /** @type {Map<string, string> | undefined} The JSON text of each flag, by its name. */
@@ -65,7 +66,7 @@ export class FlagSource {
   }
 
   stop() {
-    this.#stop.abort();
+    this.#stop?.abort();
     this.#isLive = false;
   }
 

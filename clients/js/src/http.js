@@ -1,6 +1,6 @@
 // Sends one HTTP request. In Node it uses `node:http`, which costs a fraction of `fetch`.
 
-import { isFetchUnconfigured } from "./platform.js";
+import { acceptsCacheOption, isFetchUnconfigured } from "./platform.js";
 
 /**
  * @typedef {{method: string, path: string, headers: Map<string, string>, body?: string, stream?: boolean}} Request
@@ -55,7 +55,7 @@ async function sendWithFetch(fetch, url, { method, path, headers, body, stream }
     signal: controller?.signal,
     // With caching enabled, browsers serialize requests for the same URL, so a long poll would
     // block other reads.
-    cache: "no-store",
+    cache: acceptsCacheOption() ? "no-store" : undefined,
     // Following a redirect may turn a write into a read that succeeds.
     redirect: "manual",
   });

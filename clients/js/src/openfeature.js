@@ -5,8 +5,8 @@ import { URLS } from "./database.js";
 import { checkOptions, checkStore } from "./error.js";
 import { evaluate } from "./flag-rules.js";
 import { FlagSource } from "./flag-source.js";
-import { checkFresh } from "./fresh.js";
-import { FRESH } from "./fresh.js";
+import { checkFresh, FRESH } from "./fresh.js";
+import { isEdgeRuntime } from "./platform.js";
 
 /**
  * @typedef {import("../index.js").Dayfly} Dayfly
@@ -44,9 +44,9 @@ export class DayflyProvider {
     );
     // A watch is neither fresh nor subject to a function's staleness bound. A client from an older
     // package lacks the property, and cannot report its writes.
-    const mayServeWatch = db[FRESH] !== undefined && !(fresh ?? db[FRESH]) && !involvesLambda(db);
+    const mayServeWatch = db[FRESH] !== undefined && !(fresh ?? db[FRESH]) && !involvesFunction(db);
     // Without this method, the SDK treats the provider as ready at once.
-    if (watch ?? !involvesLambda(db)) this.initialize = () => this.#source.start(mayServeWatch);
+    if (watch ?? !involvesFunction(db)) this.initialize = () => this.#source.start(mayServeWatch);
   }
 
   async onClose() {
@@ -91,8 +91,8 @@ export class DayflyProvider {
   }
 }
 
-/** Returns whether a watch would keep a function running, and so be billed. */
-function involvesLambda(/** @type {Dayfly} */ db) {
+/** Returns whether a watch would keep a function running, and so be billed, or end with a request. */
+function involvesFunction(/** @type {Dayfly} */ db) {
   const isInside = Reflect.get(globalThis, "process")?.env?.AWS_LAMBDA_RUNTIME_API;
-  return Boolean(isInside) || String(db[URLS]).includes(".lambda-url.");
+  return Boolean(isInside) || isEdgeRuntime() || String(db[URLS]).includes(".lambda-url.");
 }

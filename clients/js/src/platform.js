@@ -12,6 +12,11 @@ export function isEdgeRuntime() {
   return "WebSocketPair" in scope || "EdgeRuntime" in scope;
 }
 
+/** With a compatibility date before 2024-11-11, a Cloudflare Worker rejects the option `cache`. */
+export function acceptsCacheOption() {
+  return !("WebSocketPair" in scope) || "cache" in Request.prototype;
+}
+
 /** A framework that replaces `fetch`, as Next.js does, needs to see each call in its own context. */
 export function groupsByDefault() {
   return hasNodeFetch() || ("document" in scope && !scope.process?.versions?.node);

@@ -1,6 +1,6 @@
 import { Cluster } from "./cluster.js";
 import { DayflyError, isControlFlow } from "./error.js";
-import { Feeds } from "./feeds.js";
+import { createFeeds } from "./feeds.js";
 import { checkFresh, FRESH_HEADER, freshHeader } from "./fresh.js";
 import { parse, stringify } from "./json.js";
 import { isSequenced, KeySource, markRetry } from "./keys.js";
@@ -30,7 +30,7 @@ export class Transport {
     this.#options = options;
     this.#local = options[LOCAL];
     this.session = this.#cluster.session;
-    this.feeds = new Feeds(this, this.#local);
+    this.feeds = createFeeds(this, this.#local);
   }
 
   parse(text) {

@@ -30,7 +30,7 @@ export async function start(t, program, args, { ready = /"listening":"(.*?)"/, s
   const child = spawn(program, args, { stdio: ["ignore", "pipe", "pipe"], ...options });
   const ended = once(child, "exit");
   const end = (name) => (child.kill(name), ended);
-  const server = { output: "", signal: (name) => child.kill(name), end, kill: () => end(stop) };
+  const server = { output: "", pid: child.pid, signal: (name) => child.kill(name), end, kill: () => end(stop) };
   t.after(server.kill);
   let log = "";
   child.stderr.on("data", (bytes) => (log += bytes));
