@@ -28,6 +28,11 @@ export class Dayfly extends Client {
    * each call. Outside Lambda, the result only calls the handler.
    */
   lambda<A extends unknown[], R>(handler: (...parameters: A) => R): (...parameters: A) => Promise<Awaited<R>>;
+  /** Like `lambda`, for any function platform. It needs the option `scheduling`. */
+  invocation<A extends unknown[], R>(
+    handler: (...parameters: A) => R,
+    options?: InvocationOptions<A>,
+  ): (...parameters: A) => Promise<Awaited<R>>;
   /**
    * Serves the HTTP API until `close`, and returns its URL. `address` is `ADDRESS:PORT`, or a port
    * on 127.0.0.1. Port 0 picks a free one. Default: the setting `listen`.
@@ -44,10 +49,20 @@ export class Dayfly extends Client {
   readonly closed: Promise<DayflyError | undefined>;
 }
 
+export interface InvocationOptions<A extends unknown[]> {
+  /**
+   * Keeps the process running until the replica has suspended. It also receives the handler's
+   * arguments. Without it, the response waits for the suspend.
+   */
+  waitUntil?: (suspended: Promise<void>, ...parameters: A) => unknown;
+}
+
 /** The client's options `token`, `tokenHeader`, `headers` and `fetch` have no effect. */
 export interface EmbeddedOptions extends Options, Optional<Settings> {
   /** Supplies the missing settings and the `AWS_*` variables. Default: `process.env`. */
   env?: Record<string, string | undefined>;
+  /** `invocations` if the platform may freeze the process between requests. Lambda implies it. */
+  scheduling?: "continuous" | "invocations";
   /** Receives the log messages, which otherwise go to standard error. */
   log?: (level: "error" | "warn" | "info", message: string) => void;
 }

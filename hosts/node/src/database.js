@@ -5,7 +5,7 @@ import { timing, within } from "../generated/client/src/time.js";
 import { startDeadline } from "./deadlines.js";
 import { cacheHandles } from "./handle-cache.js";
 import { createHandler, listen } from "./http.js";
-import { awaitStart, createHost, wrapHandler } from "./lambda.js";
+import { awaitStart, createHost, ignoresInvocations, wrapHandler, wrapLambdaHandler } from "./invocations.js";
 import { LOCAL_URL, LocalReplica } from "./local.js";
 import { nextTurn, steadyMs } from "./real-time.js";
 import { givenSetting, splitOptions } from "./settings.js";
@@ -29,11 +29,12 @@ export class Dayfly extends Client {
   #local;
   #started;
   #ready;
+  #hasScheduling;
   /** @type {Promise<void> | undefined} */
   #closing;
 
   constructor(/** @type {Options} */ options = {}) {
-    const { client, settings, environment, log } = splitOptions(options);
+    const { client, settings, environment, log, scheduling } = splitOptions(options);
     // A constructor cannot reject, so it has no other way to handle an outage.
     if (options.retryStart === undefined) settings.push(["retry-start", "true"]);
     const given = (/** @type {string} */ name) => givenSetting(name, settings, environment);
@@ -41,7 +42,7 @@ export class Dayfly extends Client {
     if (!given("broker") && !given("data") && given("retention") === undefined) {
       settings.push(["retention", String(RETENTION_MAX_SECONDS)]);
     }
-    const host = createHost(settings, { environment, log, ...options[INTERNALS] });
+    const host = createHost(settings, { environment, log, scheduling, ...options[INTERNALS] });
     const local = new LocalReplica(host);
     try {
       super(LOCAL_URL, { ...client, [LOCAL]: local });
@@ -54,6 +55,7 @@ export class Dayfly extends Client {
     cacheHandles(this);
     this.#host = host;
     this.#local = local;
+    this.#hasScheduling = scheduling !== undefined;
     this.handler = createHandler(host);
     /** @type {Promise<DayflyError | undefined>} */
     this.closed = nextEvent(host, "stopped").then(() => (host.failure ? local.closedError() : undefined));
@@ -82,8 +84,15 @@ export class Dayfly extends Client {
     this.#checkOpen();
   }
 
-  lambda(/** @type {(...parameters: any[]) => unknown} */ handler) {
-    return wrapHandler(this.#host, handler);
+  invocation(/** @type {import("./invocations.js").Handler} */ handler, options = {}) {
+    if (!this.#hasScheduling && ignoresInvocations(this.#host)) {
+      throw new TypeError('invocation needs the option scheduling: "invocations", or "continuous" on a server');
+    }
+    return wrapHandler(this.#host, handler, options);
+  }
+
+  lambda(/** @type {import("./invocations.js").Handler} */ handler) {
+    return wrapLambdaHandler(this.#host, handler);
   }
 
   async listen(/** @type {string | number | undefined} */ address = undefined) {

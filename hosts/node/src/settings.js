@@ -22,7 +22,10 @@ export function splitOptions(options, defaultEnv = process.env) {
   if (Object.prototype.toString.call(options) !== "[object Object]") {
     throw new TypeError('an embedded replica takes options instead of a URL, as in {broker: "amqp://..."}');
   }
-  const { env = defaultEnv, log, ...rest } = options;
+  const { env = defaultEnv, log, scheduling, ...rest } = options;
+  if (![undefined, "continuous", "invocations"].includes(scheduling)) {
+    throw new TypeError('scheduling must be "continuous" or "invocations"');
+  }
   if (typeof env !== "object" || env === null) throw new TypeError("env must be an object, such as process.env or {}");
   if (log !== undefined && typeof log !== "function") {
     throw new TypeError("log must be a function; the option for the broker log is brokerLog");
@@ -39,7 +42,7 @@ export function splitOptions(options, defaultEnv = process.env) {
   checkOptions(client, CLIENT_OPTIONS);
   /** @type {[string, string][]} */
   const environment = Object.entries(env).map(([name, value]) => [name, String(value ?? "")]);
-  return { client, settings, environment, log };
+  return { client, settings, environment, log, scheduling };
 }
 
 /**

@@ -11,11 +11,11 @@ import { newCluster, open } from "./databases.js";
 const env = { AWS_LAMBDA_RUNTIME_API: "unused" };
 
 /** Starts an awake peer and a function's replica, with a check that the latter is suspended. */
-async function openFunction(/** @type {import("node:test").TestContext} */ t) {
+async function openFunction(/** @type {import("node:test").TestContext} */ t, options = { env }) {
   const cluster = newCluster();
   const peer = await open(t, cluster);
   await peer.ready();
-  const db = await open(t, { ...cluster, env });
+  const db = await open(t, { ...cluster, ...options });
   await db.ready();
   const inbox = `dayfly.${cluster.cluster}.node.${(await db.status()).name}`;
   const connection = await connectBroker(cluster.broker);
@@ -96,4 +96,34 @@ test("the OpenFeature provider sees each change, and lets the replica suspend", 
     assert.equal(await handler(), size);
     await assertSuspended();
   }
+});
+
+test("on another platform, the replica suspends before the response or under waitUntil", async (t) => {
+  const { db, peer, assertSuspended } = await openFunction(t, { scheduling: "invocations", confirm: "local" });
+  const handler = (n) => db.gcounter("n").increment(n);
+  assert.equal(await db.invocation(handler)(1), 1);
+  await assertSuspended();
+
+  const events = [];
+  const context = { pending: [] };
+  const waitUntil = (suspended, _n, { pending }) => pending.push(suspended.then(() => events.push("suspended")));
+  const wrapped = db.invocation(handler, { waitUntil });
+  events.push(await wrapped(2, context));
+  await Promise.all(context.pending);
+  assert.deepEqual(events, [3, "suspended"]);
+  await assertSuspended();
+
+  await Promise.all([wrapped(1, context), assert.rejects(wrapped(-1, context)), wrapped(1, context)]);
+  await Promise.all(context.pending);
+  await assertSuspended();
+  assert.equal(await peer.gcounter("n").until(5), 5);
+});
+
+test("the invocation wrapper rejects a replica that would stay connected by accident", async (t) => {
+  const db = await open(t, newCluster());
+  assert.throws(() => db.invocation(() => 1), /needs the option scheduling/);
+  await assert.rejects(open(t, { scheduling: "lambda" }), /scheduling must be/);
+  const server = await open(t, { ...newCluster(), scheduling: "continuous" });
+  assert.equal(await server.invocation(() => 1, { waitUntil: assert.fail })(), 1);
+  assert.throws(() => server.invocation(() => 1, { waitUntil: {} }), /waitUntil must be a function/);
 });

@@ -1,12 +1,15 @@
-// Reports invocations to the runtime on AWS Lambda, which freezes the process as soon as the
-// handler's promise resolves. The component decides when the replica wakes and suspends.
+// Reports invocations to the runtime on a platform that freezes the process between them, such as
+// AWS Lambda. The component decides when the replica wakes and suspends.
 
+import { checkOptions } from "../generated/client/src/error.js";
 import { Host } from "./host.js";
 import { nextTurn } from "./real-time.js";
 import { givenSetting } from "./settings.js";
 import { checkSnapshotIsTaken } from "./snapstart.js";
 
-/** The time granted to a call when Lambda's deadline is unknown. It exceeds any long poll. */
+/** @typedef {(...parameters: any[]) => unknown} Handler */
+
+/** The time granted to a call when the platform's deadline is unknown. It exceeds any long poll. */
 const CALL_MS = 120_000;
 /** The time granted for starting. Lambda allows 10 s for a function's initialization. */
 const START_MS = 8_000;
@@ -24,33 +27,58 @@ export function createHost(settings, options) {
   const broker = givenSetting("broker", settings, options.environment);
   // The option `env` selects settings, and cannot stop Lambda from freezing the process.
   const isLambda = process.env.AWS_LAMBDA_RUNTIME_API || variables.get("AWS_LAMBDA_RUNTIME_API");
-  if (!isLambda || !broker) return new Host(settings, options);
+  const isInvoked = isLambda || options.scheduling === "invocations";
+  if (!isInvoked || !broker) return new Host(settings, { ...options, scheduling: "continuous" });
   checkSnapshotIsTaken();
   return new InvokedHost(settings, options);
 }
 
 /**
- * Wraps a handler so that the replica suspends once, after it. Does nothing outside Lambda.
+ * Wraps a handler so that the replica suspends once, after it, if its process may be frozen.
  * @param {Host} host
- * @param {(...parameters: any[]) => unknown} handler
+ * @param {Handler} handler
+ * @param {import("../index.js").InvocationOptions<any[]>} options
  */
-export function wrapHandler(host, handler) {
+export function wrapHandler(host, handler, options) {
+  checkOptions(options, ["waitUntil"]);
+  const { waitUntil } = options;
+  if (typeof handler !== "function") throw new TypeError("invocation takes the function's handler");
+  if (waitUntil !== undefined && typeof waitUntil !== "function") throw new TypeError("waitUntil must be a function");
+  return async (/** @type {any[]} */ ...parameters) => {
+    if (!(host instanceof InvokedHost)) return handler(...parameters);
+    // On Lambda, a streaming handler gets the context as its third argument.
+    const context = parameters.find((it) => typeof it?.getRemainingTimeInMillis === "function");
+    host.beginHandler(context?.getRemainingTimeInMillis() ?? INVOCATION_MAX_MS);
+    try {
+      return await handler(...parameters);
+    } finally {
+      const suspended = host.endHandler();
+      if (waitUntil) waitUntil(suspended, ...parameters);
+      else await suspended;
+    }
+  };
+}
+
+export function wrapLambdaHandler(/** @type {Host} */ host, /** @type {Handler} */ handler) {
   if (typeof handler !== "function") throw new TypeError("lambda takes the function's handler");
+  const invoke = wrapHandler(host, handler, {});
   const wrapped = async (/** @type {any[]} */ ...parameters) => {
     if (handler.length > 2 && typeof parameters[2] === "function") {
       throw new TypeError("the handler must return a promise instead of taking a callback");
     }
-    if (!(host instanceof InvokedHost)) return handler(...parameters);
-    // A streaming handler gets the context as its third argument.
-    const context = parameters.find((it) => typeof it?.getRemainingTimeInMillis === "function");
-    return host.runHandler(() => handler(...parameters), context?.getRemainingTimeInMillis() ?? INVOCATION_MAX_MS);
+    return invoke(...parameters);
   };
   // `awslambda.streamifyResponse` marks a handler with symbol properties, which the runtime reads.
   return Object.assign(wrapped, handler);
 }
 
+/** Returns whether the replica stays connected between invocations, which a freeze would break. */
+export function ignoresInvocations(/** @type {Host} */ host) {
+  return !(host instanceof InvokedHost) && Boolean(host.setting("broker"));
+}
+
 /**
- * Waits for a step of the replica's start. On Lambda, the replica is suspended afterwards.
+ * Waits for a step of the replica's start. In a function, the replica is suspended afterwards.
  * @param {Host} host
  * @param {Promise<unknown>} step
  * @param {number} [limitMs]
@@ -97,22 +125,21 @@ class InvokedHost extends Host {
     this.runCall(new Promise((resolve) => this.once("started", resolve)), START_MS);
   }
 
-  async runHandler(/** @type {() => unknown} */ handler, /** @type {number} */ remainingMs) {
+  beginHandler(/** @type {number} */ remainingMs) {
     this.#hasRunHandler = true;
     this.#begin(remainingMs - Math.min(TIMEOUT_MARGIN_MS, remainingMs / 4));
     this.#running++;
-    try {
-      return await handler();
-    } finally {
-      // Let writes that the handler did not await reach the replica.
-      await nextTurn();
-      if (--this.#running === 0) {
-        this.#calls.clear();
-        this.#finishing++;
-        await this.#end();
-        this.#finishing--;
-      }
-    }
+  }
+
+  /** Resolves once the process may be frozen, or another invocation keeps it running. */
+  async endHandler() {
+    // Let writes that the handler did not await reach the replica.
+    await nextTurn();
+    if (--this.#running > 0) return;
+    this.#calls.clear();
+    this.#finishing++;
+    await this.#end();
+    this.#finishing--;
   }
 
   async runCall(/** @type {Promise<unknown>} */ work, /** @type {number} */ remainingMs) {
@@ -145,7 +172,10 @@ class InvokedHost extends Host {
     }
     if (isWatch && !this.#hasWarned) {
       this.#hasWarned = true;
-      this.log("warn", "an open watch keeps the replica from suspending, unless the handler is wrapped in db.lambda()");
+      this.log(
+        "warn",
+        "an open watch keeps the replica from suspending, unless the handler is wrapped in db.lambda() or db.invocation()",
+      );
     }
     const call = this.#beginCall(CALL_MS);
     call.id = super.request(request, {
