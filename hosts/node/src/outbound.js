@@ -34,6 +34,8 @@ const DRAIN_BYTES = 64 << 10;
  * @returns {Promise<Response>}
  */
 export async function fetchResponse(request, { pool, ...common }, stop) {
+  // Its `http.request` ignores the given socket, and would send the request to localhost.
+  if (/^1\.[0-3]\./.test(process.versions.bun ?? "")) throw new Error("HTTP requests need Bun 1.4 or later");
   const isBucket = request.headers.some(([name]) => name.toLowerCase() === "x-amz-content-sha256");
   /** @type {Policy} */
   const policy = isBucket ? { ...common, pool, awsCaBundle: common.variables.AWS_CA_BUNDLE } : common;

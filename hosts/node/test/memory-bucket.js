@@ -34,18 +34,20 @@ export class MemoryBucket {
     return bucket;
   }
 
-  /** Connects a replica. `user` is its access key ID. */
-  async server(user, options = {}) {
-    const db = await connect({
-      env: {},
+  /** Returns the options of a replica. `user` is its access key ID. */
+  settings(user) {
+    return {
       broker: "s3://bucket/app",
       cluster: "main",
       bucketEndpoint: `http://${this.#address}`,
       bucketAccessKeyId: user,
       bucketSecretAccessKey: "made-up",
-      log() {},
-      ...options,
-    });
+    };
+  }
+
+  /** Connects a replica. */
+  async server(user, options = {}) {
+    const db = await connect({ env: {}, ...this.settings(user), log() {}, ...options });
     this.#databases.push(db);
     return db;
   }

@@ -1,26 +1,17 @@
 // Tests the tarball that users install.
 
 import assert from "node:assert/strict";
-import { spawnSync } from "node:child_process";
 import { copyFileSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
-import { fileURLToPath } from "node:url";
-import { start, TEST_TIMEOUT_MS } from "../../../clients/js/test/servers.js";
+import { start } from "../../../clients/js/test/servers.js";
 import { newCluster, scratchDirectory } from "./databases.js";
-
-const ROOT = fileURLToPath(new URL("..", import.meta.url));
+import { installTarball, ROOT, runIn } from "./tarball.js";
 
 test("the packed package", async (t) => {
   const cwd = scratchDirectory();
-  const run = (/** @type {string} */ program, /** @type {string[]} */ ...args) => {
-    const { status, stdout, stderr } = spawnSync(program, args, { cwd, encoding: "utf8", timeout: TEST_TIMEOUT_MS });
-    assert.equal(status, 0, stdout + stderr);
-    return stdout.trim();
-  };
-  const npm = (...args) => run("npm", ...args, "--offline", "--no-audit", "--cache", `${cwd}/cache`);
+  const run = (program, ...args) => runIn(cwd, program, ...args);
   writeFileSync(`${cwd}/package.json`, "{}");
-  run("tar", "-czf", "amqplib.tgz", "-C", `${ROOT}/node_modules`, "amqplib");
-  npm("install", "./amqplib.tgz", `./${npm("pack", ROOT).split("\n").at(-1)}`);
+  installTarball(cwd);
 
   await t.test("works from CommonJS, whether or not Node can require an ES module", () => {
     const older = process.features.require_module ? ["--no-experimental-require-module"] : [];
