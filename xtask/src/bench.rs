@@ -56,6 +56,7 @@ pub struct BenchArgs {
     /// benchmarks run, because the others are slow. "embedded" compares reads from the npm
     /// package with Redis, "embedded/memory" its memory per item, and "embedded/start" its start.
     /// "embedded/calls" compares an application's calls and pages with those through ioredis.
+    /// "embedded/workers" compares a Cloudflare Worker's calls with a plain Durable Object.
     /// "bucket" measures functions that write to one bucket.
     #[arg(verbatim_doc_comment)]
     filter: Option<String>,
@@ -141,6 +142,9 @@ fn run_embedded(workspace: &Workspace, toolchain: &Toolchain, args: &BenchArgs) 
     node.current_dir(embedded::build(workspace, toolchain)?);
     if args.filter.as_deref() == Some("embedded/memory") {
         return command::run(node.arg("bench/memory.js").args(args.arguments()));
+    }
+    if args.filter.as_deref() == Some("embedded/workers") {
+        return command::run(node.args(["--experimental-websocket", "bench/workers.js"]).args(args.arguments()));
     }
     let script = match args.filter.as_deref() {
         Some("embedded/start") => "bench/start.js",

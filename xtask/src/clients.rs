@@ -68,6 +68,10 @@ pub enum ClientSuite {
     Embedded,
     /// The Lambda tests of hosts/node, on each version of Node.js that Lambda offers
     LambdaNodes,
+    /// hosts/node on Deno and Bun
+    Runtimes,
+    /// hosts/node/workers, in Cloudflare's runtime
+    Workers,
     /// clients/python, the client commands behind a gateway (tests/api), the lints of
     /// packaging/tests, and the Prometheus alerts
     Python,
@@ -81,14 +85,16 @@ pub enum ClientSuite {
 
 impl ClientSuite {
     /// Installs the suite's tools, and returns the job that runs it against `program`. The caller
-    /// builds the packages: the Node.js host for `Embedded` and `LambdaNodes`, and Lambda and Spin
-    /// for `Web`.
+    /// builds the packages: the Node.js host for its suites, and Lambda and Spin for `Web` and
+    /// `Workers`.
     pub fn job(self, workspace: &Workspace, program: &Path) -> Result<Job<'static>> {
         let label = format!("clients-{self:?}").to_lowercase();
         let mut commands = match self {
             Self::Js => vec![npm_script(workspace, "clients/js", "test")?],
             Self::Embedded => vec![embedded_tests(workspace)?],
             Self::LambdaNodes => lambda_node_tests(workspace)?,
+            Self::Runtimes => vec![runtime_tests(workspace)?],
+            Self::Workers => vec![npm(workspace, embedded::DIRECTORY, "run test:workers")],
             Self::Python => python(workspace)?,
             Self::Web => vec![require_nginx().and_then(|()| npm_script(workspace, "tests/web", "test"))?],
             Self::Outage => vec![npm_script(workspace, "tests/web", "test:outage")?],
@@ -115,10 +121,11 @@ pub fn test(
         .or_else(|| DayflyBinary::build_for_tests(workspace, &BuiltComponent::build(workspace, &toolchain()?)?))?;
     // This command is never run. It only collects environment variables for the suites.
     let mut common = Command::new("none");
-    if suites.contains(&ClientSuite::Embedded) || suites.contains(&ClientSuite::LambdaNodes) {
+    let has_any = |wanted: &[ClientSuite]| wanted.iter().any(|suite| suites.contains(suite));
+    if has_any(&[ClientSuite::Embedded, ClientSuite::LambdaNodes, ClientSuite::Runtimes, ClientSuite::Workers]) {
         embedded::build(workspace, &toolchain()?)?;
     }
-    if suites.contains(&ClientSuite::Web) && choice.program.is_none() {
+    if has_any(&[ClientSuite::Web, ClientSuite::Workers]) && choice.program.is_none() {
         export_platforms(workspace, &toolchain()?, &mut common)?;
     }
     let jobs = suites.iter().map(|suite| suite.job(workspace, program.path())).collect::<Result<_>>()?;
@@ -196,6 +203,12 @@ fn lambda_node_tests(workspace: &Workspace) -> Result<Vec<Command>> {
         commands.push(node);
     }
     Ok(commands)
+}
+
+fn runtime_tests(workspace: &Workspace) -> Result<Command> {
+    let directory = format!("{}/test/runtimes", embedded::DIRECTORY);
+    npm_install(workspace, &directory)?;
+    Ok(npm(workspace, &directory, "test"))
 }
 
 fn python(workspace: &Workspace) -> Result<Vec<Command>> {

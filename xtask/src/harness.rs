@@ -32,7 +32,7 @@ const BACKGROUND_LANES: usize = 2;
 
 /// The slowest jobs, in the order in which they start, so that none is left running alone at the
 /// end.
-const LONGEST: [&str; 15] = [
+const LONGEST: [&str; 16] = [
     "simulation-integration",
     "core-integration",
     "lints",
@@ -46,6 +46,7 @@ const LONGEST: [&str; 15] = [
     "tests-hosted",
     "clients-web",
     "clients-embedded",
+    "clients-workers",
     "tests-spin",
     "native-keep",
 ];

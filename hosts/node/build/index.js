@@ -40,10 +40,18 @@ write("generated/inlined.cjs", `module.exports = ${JSON.stringify(inlined, null,
 // `module.path` is undefined.
 const hash = createHash("sha256").update(replica).digest("hex");
 write("generated/assets.cjs", `// @ts-nocheck\nexports.directory = module.path;\nexports.replicaHash = "${hash}";\n`);
+write("generated/compiled.js", `${importsOf(Object.keys(inlined))}export const replicaHash = "${hash}";\n`);
 for (const name of ["assets.cjs", "inlined.cjs"]) {
   write(`dist/generated/${name}`, `module.exports = require("../../generated/${name}");\n`);
 }
 for (const path of [...filesIn("generated"), ...filesIn("dist")]) if (!written.has(resolve(path))) rmSync(path);
+
+/** A Cloudflare Worker may not compile WebAssembly, so it must import each module. */
+function importsOf(/** @type {string[]} */ files) {
+  const imports = files.map((file, index) => `import module${index} from "./${file}";\n`);
+  const entries = files.map((file, index) => `["${file}", module${index}]`);
+  return `// @ts-nocheck\n${imports.join("")}export const modules = new Map([${entries.join(", ")}]);\n`;
+}
 
 function filesIn(/** @type {string} */ directory) {
   const paths = readdirSync(directory, { recursive: true }).map((name) => `${directory}/${name}`);

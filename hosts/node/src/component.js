@@ -1,16 +1,12 @@
-// Instantiates the replica and the runtime component, and links them in JavaScript. Composing them
-// ahead of time would need WebAssembly's multiple memories, which Node 20 lacks.
+// Loads the components in Node.
 
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { directory } from "../generated/assets.cjs";
-import { instantiate as instantiateHost } from "../generated/host.js";
-import { instantiate as instantiateReplica } from "../generated/replica.js";
 import { loadInlined, loadZlib } from "./lazy.cjs";
+import { linkComponents } from "./link.js";
 import { steadyMs } from "./real-time.js";
 import { randomU64 } from "./snapstart.js";
-
-/** @typedef {Record<string, (...all: any[]) => any>} Runtime The functions of wit/runtime/runtime.wit. */
 
 /**
  * The compiled code, which all instances share.
@@ -18,32 +14,8 @@ import { randomU64 } from "./snapstart.js";
  */
 const modules = new Map();
 
-/**
- * @param {import("./wall-clock.js").WallClock} clock
- * @returns {Runtime}
- */
-export function instantiate(clock) {
-  const exports = Object.entries(
-    instantiateReplica(
-      compile,
-      wasi(() => clock.readForReplica()),
-    ),
-  );
-  const imports = Object.fromEntries(exports.map(([name, functions]) => [name.split("@")[0], functions]));
-  return /** @type {any} */ (instantiateHost(compile, { ...imports, ...wasi(() => clock.read()) })).runtime;
-}
-
-function wasi(/** @type {() => number} */ wallMs) {
-  return {
-    "wasi:clocks/wall-clock": {
-      now() {
-        const ms = wallMs();
-        return { seconds: BigInt(Math.floor(ms / 1000)), nanoseconds: (ms % 1000) * 1e6 };
-      },
-    },
-    "wasi:clocks/monotonic-clock": { now: () => BigInt(Math.floor(steadyMs() * 1e6)) },
-    "wasi:random/random": { getRandomU64: randomU64 },
-  };
+export function instantiate(/** @type {import("./wall-clock.js").WallClock} */ clock) {
+  return linkComponents({ compile, clock, steadyNs: () => BigInt(Math.floor(steadyMs() * 1e6)), randomU64 });
 }
 
 function compile(/** @type {string} */ file) {

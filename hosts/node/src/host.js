@@ -12,7 +12,7 @@ import { onNextTurn, startTimer, steadyMs } from "./real-time.js";
 import { WallClock } from "./wall-clock.js";
 
 /**
- * @typedef {import("./component.js").Runtime} Runtime
+ * @typedef {import("./link.js").Runtime} Runtime
  * @typedef {{status: number, headers: string, body: string}} Response
  * @typedef {{caller: string, method: string, target: string, headers: string, body: Uint8Array}} Request
  *

@@ -1,0 +1,58 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { makeToken, TOKEN_KEYS } from "../../../../clients/js/test/servers.js";
+import { awaitLocalReads } from "./fixtures.js";
+import { deploy } from "./workerd.js";
+
+const COUNTER = "/v1/data/gcounter/n";
+const WRITE = { method: "POST", body: '{"increment":1}' };
+
+test("by default, only the binding has access", async (t) => {
+  const { edge } = await deploy(t, { vars: { REPLICA: true, DAYFLY_TOKEN_KEYS: " " } });
+  await edge.run("increment", "n");
+  await awaitLocalReads(edge);
+  for (const init of [{}, WRITE]) {
+    for (const [path, cause] of [
+      [COUNTER, /DAYFLY_TOKEN_KEYS/],
+      ["/dayfly-log/main/head", /DAYFLY_S3_SECRET/],
+    ]) {
+      const response = await fetch(edge.url + path, init);
+      assert.equal(response.status, 403);
+      assert.match(await response.text(), cause);
+    }
+  }
+  assert.deepEqual([await edge.run("get", "n"), await edge.run("getWith", { name: "other" }, "n")], [1, 0]);
+});
+
+test("tokens apply at an isolate replica too, and outrank anonymous access", async (t) => {
+  const vars = { REPLICA: true, DAYFLY_TOKEN_KEYS: TOKEN_KEYS, DAYFLY_ALLOW_ANONYMOUS: true };
+  const { edge } = await deploy(t, { vars });
+  await edge.run("increment", "n");
+  await awaitLocalReads(edge);
+  const status = async (init) => (await fetch(edge.url + COUNTER, init)).status;
+  const headers = { authorization: `Bearer ${makeToken("--may", "read")}` };
+  assert.equal(await status({ headers }), 200);
+  assert.equal((await edge.run("counts")).fetch, 0);
+  assert.deepEqual([await status({}), await status(WRITE), await status({ ...WRITE, headers })], [401, 401, 403]);
+  assert.equal(await status({ headers: { ...headers, origin: "https://other.example" } }), 403);
+});
+
+test("a wrong setting is named, and changes no data", async (t) => {
+  const { edge, restart } = await deploy(t);
+  await edge.run("increment", "n");
+  const wrong = {
+    DAYFLY_STORE_MIB: 64,
+    DAYFLY_BROKER: "amqp://127.0.0.1",
+    DAYFLY_ALLOW_ANONYMOUS: "no",
+    DAYFLY_S3_SECRET: "short",
+    DAYFLY_RETENTION: "long",
+  };
+  for (const [name, value] of Object.entries(wrong)) {
+    await restart({ vars: { [name]: value } });
+    assert.equal((await fetch(edge.url + COUNTER, WRITE)).status, 503);
+    await assert.rejects(edge.run("getWith", { deadlineMs: 1000 }, "n"), new RegExp(name));
+  }
+  await restart();
+  await assert.rejects(edge.run("getWith", { replicas: true }, "n"), /replicas/);
+  assert.equal(await edge.run("get", "n"), 1);
+});

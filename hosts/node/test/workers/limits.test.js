@@ -1,0 +1,78 @@
+// workerd enforces few of Cloudflare's limits, so these tests count what the limits apply to.
+
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { request } from "node:http";
+import { test } from "node:test";
+import { eventually } from "../../../../clients/js/test/servers.js";
+import { awaitLocalReads, fill, times } from "./fixtures.js";
+import { deploy, OPEN } from "./workerd.js";
+
+for (const valueBytes of [16, 20_000]) {
+  test(`a store that is full of ${valueBytes}-byte values fits an isolate during a snapshot`, async (t) => {
+    // One isolate has both the home and an isolate replica.
+    const { home, edge, restart } = await deploy(t, { vars: { ...OPEN, REPLICA: true } });
+    const { count, error } = await fill((batch) => home.run("db", "batch", batch), valueBytes);
+    assert.match(error.message, /store_full/);
+    const snapshot = async () => assert.equal((await fetch(`${home.url}/v1/snapshot`, { method: "POST" })).status, 204);
+    await snapshot();
+    // A load needs the most memory when the log is long.
+    const [{ type, key }] = (await home.run("db", "keyPage", { limit: 1 })).keys;
+    for (let n = 0; n < 180; n++) await home.run("call", type, key, "set", String(n).padEnd(valueBytes));
+    await restart();
+    for (let round = 0; round < 2; round++) {
+      await awaitLocalReads(home);
+      await snapshot();
+    }
+    assert.ok((await home.run("counts")).rowBytesMax < 2e6);
+    // WebAssembly memory never shrinks. JavaScript holds an upload, and a download twice.
+    const [wasmBytes, { objectBytesMax }] = [await home.run("wasmBytes"), await home.run("inspect")];
+    t.diagnostic(`${count} keys, ${wasmBytes} bytes of WebAssembly memory, a snapshot of ${objectBytesMax} bytes`);
+    assert.ok(wasmBytes + 3 * objectBytesMax < 110e6);
+
+    await restart();
+    await awaitLocalReads(edge);
+    assert.equal(await edge.run("db", "count", {}), count);
+    assert.equal(await edge.run("db", "count", {}, { fresh: true }), count);
+  });
+}
+
+test("the requests and rows that Cloudflare bills", async (t) => {
+  const { home, edge } = await deploy(t, { vars: { DAYFLY_MAX_STALENESS_MS: 600_000 } });
+  assert.equal(await home.run("wasmBytes"), 0, "a Worker's startup instantiates nothing");
+  for (let count = 0; count < 300; count++) await edge.run("hit", randomUUID());
+  await times(10, () => edge.run("get", "n"));
+  const { rowsWritten } = await home.run("counts");
+  t.diagnostic(`${rowsWritten / 300} rows per write`);
+  assert.ok(rowsWritten >= 300 && rowsWritten < 300 * 1.3);
+  assert.equal((await edge.run("counts")).request, 310);
+
+  await awaitLocalReads(edge);
+  const loaded = await edge.run("counts");
+  assert.ok(loaded.readLog < 50, "a load fits the subrequests of one request");
+  await times(50, () => edge.run("getLocally", "n"));
+  assert.deepEqual(await edge.run("counts"), loaded);
+});
+
+test("an isolate replica makes one request for a read after the staleness bound", async (t) => {
+  const { edge } = await deploy(t, { vars: { DAYFLY_MAX_STALENESS_MS: 0 } });
+  await awaitLocalReads(edge);
+  const before = await edge.run("counts");
+  for (let count = 0; count < 10; count++) await edge.run("getLocally", "n");
+  assert.deepEqual(await edge.run("counts"), { ...before, readLog: before.readLog + 10 });
+});
+
+test("large bodies get an error instead of using up the memory", async (t) => {
+  const { home } = await deploy(t, { vars: OPEN });
+  await assert.rejects(home.run("call", "lwwregister", "k", "set", "x".repeat(3e6)), /body_too_large/);
+  const statuses = [];
+  const unfinished = await times(12, () => {
+    const upload = request(`${home.url}/v1/batch`, { method: "POST" }, (it) => statuses.push(it.statusCode));
+    upload.on("error", () => {}).write(" ".repeat(2e6));
+    return upload;
+  });
+  await eventually(() => assert.ok(statuses.includes(503)));
+  for (const upload of unfinished) upload.destroy();
+  const write = { method: "POST", body: '{"increment":1}'.padEnd(900_000) };
+  await eventually(async () => assert.equal((await fetch(`${home.url}/v1/data/gcounter/n`, write)).status, 200));
+});

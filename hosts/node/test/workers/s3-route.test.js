@@ -1,0 +1,120 @@
+import assert from "node:assert/strict";
+import { createHash, randomBytes, randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { request } from "node:http";
+import { dirname, join } from "node:path";
+import { test } from "node:test";
+import { AwsV4Signer } from "aws4fetch";
+import { dayfly, eventually, setting, start } from "../../../../clients/js/test/servers.js";
+import { Dayfly } from "../../generated/client/src/index.js";
+import { checkSignature } from "../../workers/signature.js";
+import { fill, times } from "./fixtures.js";
+import { command, deploy } from "./workerd.js";
+
+const SECRET = randomUUID();
+const vars = { DAYFLY_S3_SECRET: SECRET, REPLICA: true };
+
+const joinSettings = (url) => ({
+  broker: "s3://dayfly-log",
+  cluster: "main",
+  "bucket-endpoint": url,
+  "bucket-access-key-id": "dayfly",
+  "bucket-secret-access-key": SECRET,
+});
+const toFlags = (settings) => Object.entries(settings).flatMap(([name, value]) => [`--${name}`, value]);
+
+function startLambda(t, settings) {
+  const { broker, cluster, ...bucket } = settings;
+  const env = { PATH: process.env.PATH, DAYFLY_BOOTSTRAP: join(setting("DAYFLY_TEST_LAMBDA"), "bootstrap") };
+  const variable = ([name, value]) => ["--env", `DAYFLY_${name.toUpperCase().replaceAll("-", "_")}=${value}`];
+  const args = [...toFlags({ broker, cluster, listen: "127.0.0.1:0" }), ...Object.entries(bucket).flatMap(variable)];
+  const program = join(dirname(setting("DAYFLY")), "lambda-platform");
+  return start(t, program, args, { env, ready: /is at (\S+);/, stop: "SIGINT" });
+}
+
+async function sign(url, { body, headers, ...options } = {}) {
+  const hash = createHash("sha256")
+    .update(body ?? "")
+    .digest("hex");
+  const keys = { accessKeyId: "dayfly", secretAccessKey: SECRET, service: "s3", region: "auto" };
+  const message = { url, method: body ? "PUT" : "GET", body, headers: { "x-amz-content-sha256": hash, ...headers } };
+  return new AwsV4Signer({ ...keys, ...message, ...options }).sign();
+}
+
+async function send({ url, ...init }) {
+  const response = await fetch(url, init);
+  return `${response.status} ${/<Code>(\w+)/.exec(await response.text())?.[1] ?? ""}`.trim();
+}
+
+test("a Worker, a Lambda function and a node agree on one counter", async (t) => {
+  const keys = `k1:${randomBytes(32).toString("hex")}`;
+  const { edge } = await deploy(t, { vars: { ...vars, DAYFLY_CLUSTER_KEYS: keys } });
+  const settings = { ...joinSettings(edge.url), "cluster-keys": keys };
+  const servers = [await dayfly(t, ["node", ...toFlags(settings)]), await startLambda(t, settings)];
+  const counters = servers.map(({ url }) => new Dayfly(url).gcounter("n"));
+  const watched = edge.run("call", "gcounter", "n", "until", 150, { deadlineMs: 90_000 });
+  await times(3, async (index) => {
+    for (let count = 0; count < 50; count++) await (counters[index]?.increment() ?? edge.run("increment", "n"));
+  });
+  assert.equal(await watched, 150);
+  for (const counter of counters) assert.equal(await counter.get({ fresh: true }), 150);
+  await counters[0].increment();
+  assert.equal(await edge.run("getWith", {}, "n"), 151, "the home is never stale");
+  await eventually(async () => assert.equal(await edge.run("get", "n"), 151));
+
+  const healthy = await command("doctor", ...toFlags(settings));
+  assert.equal(healthy.code, 0, healthy.output);
+  assert.match((await command("doctor", ...toFlags({ ...settings, cluster: "other" }))).output, /the cluster main/);
+});
+
+test("a node with a larger store cannot overfill the home", async (t) => {
+  const { edge } = await deploy(t, { vars: { DAYFLY_S3_SECRET: SECRET, DAYFLY_STORE_MIB: 1 } });
+  const db = new Dayfly((await dayfly(t, ["node", ...toFlags(joinSettings(edge.url))])).url);
+  const { count, error } = await fill((batch) => db.batch(batch), 20_000);
+  assert.match(error.message, /the home is full.*store-mib 1 /);
+  const { keys } = await edge.run("db", "keyPage", { limit: 1000 });
+  assert.equal(keys.length, count);
+  for (const { type, key } of keys.slice(0, 30)) await edge.run("call", type, key, "delete");
+  assert.equal(await eventually(() => db.gcounter("n").increment()), 1);
+});
+
+test("the route accepts only signed, recent and complete requests", async (t) => {
+  const { edge } = await deploy(t, { vars });
+  const [url, body] = [`${edge.url}/dayfly-log/main/object`, randomBytes(3e6)];
+  assert.equal(await send(await sign(url, { body })), "200");
+  const put = async (options) => send(await sign(url, { body: "new", ...options }));
+  const inMinutes = (minutes) => new Date(Date.now() + minutes * 60_000).toISOString().replace(/[:-]|\.\d+/g, "");
+
+  for (const method of ["GET", "PUT", "DELETE"]) assert.equal(await send({ url, method }), "403 AccessDenied");
+  assert.equal(await put({ secretAccessKey: randomUUID() }), "403 SignatureDoesNotMatch");
+  assert.equal(await put({ accessKeyId: "other" }), "403 InvalidAccessKeyId");
+  for (const minutes of [-20, 20])
+    assert.equal(await put({ datetime: inMinutes(minutes) }), "403 RequestTimeTooSkewed");
+  assert.equal(await send({ ...(await sign(url)), method: "DELETE" }), "403 SignatureDoesNotMatch");
+  assert.equal(await send({ ...(await sign(`${url}2`)), url }), "403 SignatureDoesNotMatch");
+  assert.equal(await send({ ...(await sign(url, { body: "a" })), body: "b" }), "400 XAmzContentSHA256Mismatch");
+  assert.equal(await put({ headers: { "x-amz-content-sha256": "UNSIGNED-PAYLOAD" } }), "400 XAmzContentSHA256Mismatch");
+  assert.equal(await put({ headers: { "if-match": '"other"' } }), "412 PreconditionFailed");
+  assert.equal(await put({ headers: { "if-none-match": "*" } }), "412 PreconditionFailed");
+
+  const headers = { ...Object.fromEntries((await sign(url, { body })).headers), "content-length": 50e6 };
+  const upload = request(url, { method: "PUT", headers }).on("error", () => {});
+  upload.write("the start");
+  assert.equal((await once(upload, "response"))[0].statusCode, 413);
+  upload.destroy();
+  assert.ok(body.equals(Buffer.from(await (await fetch(url, await sign(url))).arrayBuffer())));
+});
+
+test("no change to one character of a signed header passes or throws", async () => {
+  const { url, method, headers } = await sign("https://worker.example/dayfly-log/main/head", { body: "x" });
+  assert.equal(await checkSignature(new Request(url, { method, headers }), SECRET), undefined);
+  for (const [name, value] of headers) {
+    for (let at = 0; at < value.length; at++) {
+      for (const other of [..."0f;,/=<é", ""].filter((it) => it !== value[at] && value[at] !== " ")) {
+        const changed = { ...Object.fromEntries(headers), [name]: value.slice(0, at) + other + value.slice(at + 1) };
+        const rejection = await checkSignature(new Request(url, { method, headers: changed }), SECRET);
+        assert.equal(rejection?.status, 403, changed[name]);
+      }
+    }
+  }
+});

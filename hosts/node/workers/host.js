@@ -1,0 +1,190 @@
+// Performs the commands of the runtime component (wit/runtime/runtime.wit). It does not decide when
+// to poll, because outside a Durable Object a timer ends with the request that started it.
+
+import { waitUntil } from "cloudflare:workers";
+import { readUpTo } from "./bodies.js";
+import { startRuntime } from "./component.js";
+import { EventStream } from "./event-stream.js";
+import { errorReply, headerBlock, retryableReply } from "./messages.js";
+import { LOG_ORIGIN } from "./settings.js";
+
+/**
+ * @typedef {import("../src/link.js").Runtime} Runtime
+ * @typedef {import("./messages.js").Reply} Reply
+ * @typedef {import("./s3.js").LogRequest & {id: number, timeoutMs: number, readBytes: number}} Fetch
+ *
+ * @typedef {object} HostOptions
+ * @property {import("./settings.js").WorkerSettings} settings
+ * @property {Record<string, string>} overrides Variables that replace those of `settings`.
+ * @property {"continuous" | "invocations"} scheduling
+ * @property {(request: import("./s3.js").LogRequest) => Promise<Reply>} accessLog
+ * @property {() => void} onWork Called when a poll has become due, except by `request` and `call`.
+ */
+
+const CLOSED = "the HTTP API is closed: set DAYFLY_TOKEN_KEYS or DAYFLY_TOKEN_JWKS to accept access tokens";
+
+/** Runs one replica until it fails. */
+export class Host {
+  /** @type {{reason: string, at: number} | undefined} */
+  failure;
+  /** Whether the replica has loaded the database. */
+  isReady = false;
+  #options;
+  /** @type {Runtime | undefined} */
+  #runtime;
+  /** @type {Map<number, {respond: (reply: Reply) => void, stream?: EventStream}>} */
+  #open = new Map();
+  /** @type {Map<number, number>} The deadline of each fetch. One whose request has ended never settles. */
+  #fetches = new Map();
+  #lastId = 0;
+  #isPublic = false;
+
+  constructor(/** @type {HostOptions} */ options) {
+    this.#options = options;
+    const { settings, overrides, scheduling } = options;
+    try {
+      const problem = settings.problem();
+      if (problem) throw new TypeError(problem);
+      const { setting } = (this.#runtime = startRuntime({ ...settings.variables, ...overrides }, scheduling));
+      this.#isPublic = settings.allowsAnonymous || Boolean(setting("token-keys") || setting("token-jwks"));
+    } catch (/** @type {any} */ error) {
+      this.#stop(error.message);
+    }
+  }
+
+  get hasOpenRequests() {
+    return this.#open.size > 0;
+  }
+
+  /** Calls the component. After a trap its state is undefined, so it is never called again. */
+  call(/** @type {(runtime: Runtime) => any} */ action) {
+    try {
+      return this.#runtime && action(this.#runtime);
+    } catch (error) {
+      this.#stop(`the replica crashed: ${error}`);
+    }
+  }
+
+  /**
+   * Returns the response, or else passes it to `respond` during a later poll.
+   * @param {import("./messages.js").Call} call
+   * @param {(reply: Reply) => void} respond
+   * @returns {Reply | undefined}
+   */
+  request({ caller, method, target, headers, body }, respond) {
+    if (caller !== "trusted" && !this.#isPublic && !this.failure) return errorReply(403, "forbidden", CLOSED);
+    const id = (this.#lastId = (this.#lastId + 1) % 2 ** 32);
+    const reply = this.call((runtime) => runtime.request(id, caller, method, target, headers, body));
+    if (this.failure) {
+      // The reason may quote a setting.
+      const reason = caller === "trusted" ? this.failure.reason : "see the Worker's log";
+      return retryableReply("no_replica", `the replica is not running: ${reason}`);
+    }
+    if (!reply) this.#open.set(id, { respond });
+    return reply;
+  }
+
+  /** Does the work that is due, and returns the milliseconds until the next poll, or Infinity. */
+  poll() {
+    for (const [id, deadline] of this.#fetches) if (deadline <= Date.now()) this.#fail(id, "no response in time");
+    const { commands = [], timeoutMs = Infinity } = this.call((runtime) => runtime.poll()) ?? {};
+    for (const command of commands) if (this.#runtime) this.#perform(command);
+    return Math.min(timeoutMs, Math.min(...this.#fetches.values()) - Date.now());
+  }
+
+  #perform(/** @type {{tag: string, val: any}} */ { tag, val }) {
+    switch (tag) {
+      case "respond":
+        return this.#finish(val.id)?.respond(val);
+      case "open-stream":
+        return this.#openStream(val);
+      case "write-stream":
+        return this.#open.get(val[0])?.stream?.write(val[1]);
+      case "close-stream":
+        return this.#finish(val)?.stream?.end();
+      case "fetch":
+        return waitUntil(this.#fetch(val));
+      case "read-file":
+        return this.#fail(val[0], "a Worker has no files");
+      case "log":
+        return console[/** @type {"error" | "warn" | "info"} */ (val[0])](`dayfly: ${val[1]}`);
+      case "ready":
+        return void (this.isReady = true);
+      case "started":
+      case "suspended":
+        return;
+      case "stopped":
+        return this.#stop(val ?? "the replica has left");
+      default:
+        return this.#stop(`the runtime component sent the unsupported command ${tag}`);
+    }
+  }
+
+  #finish(/** @type {number} */ id) {
+    const open = this.#open.get(id);
+    this.#open.delete(id);
+    return open;
+  }
+
+  #openStream(/** @type {Reply & {id: number, body: string}} */ { id, status, headers, body }) {
+    const open = this.#open.get(id);
+    if (!open) return;
+    open.stream = new EventStream({
+      pause: (isPaused) => this.#open.has(id) && this.#report((runtime) => runtime.pauseStream(id, isPaused)),
+      cancel: () => this.#open.delete(id) && this.#report((runtime) => runtime.cancel(id)),
+    });
+    open.stream.write(body);
+    open.respond({ status, headers, body: open.stream.readable });
+  }
+
+  async #fetch(/** @type {Fetch} */ request) {
+    const { id, url, timeoutMs, readBytes } = request;
+    this.#fetches.set(id, Date.now() + timeoutMs);
+    try {
+      const reply = await (url.startsWith(`${LOG_ORIGIN}/`) ? this.#options.accessLog(request) : fetchOutside(request));
+      const body = await readUpTo(reply.body, readBytes);
+      this.#fetches.delete(id);
+      this.#report((runtime) => runtime.completeFetch(id, reply.status, reply.headers, body));
+    } catch (/** @type {any} */ error) {
+      // A webhook's URL may be secret.
+      this.#fail(id, String(error.message).replaceAll(url, "the URL"));
+    }
+  }
+
+  #fail(/** @type {number} */ id, /** @type {string} */ reason) {
+    this.#fetches.delete(id);
+    this.#report((runtime) => runtime.complete(id, { tag: "failed", val: reason }));
+  }
+
+  #report(/** @type {(runtime: Runtime) => unknown} */ action) {
+    this.call(action);
+    this.#options.onWork();
+  }
+
+  #stop(/** @type {string} */ reason) {
+    console.error(`dayfly: ${reason}`);
+    this.failure = { reason, at: Date.now() };
+    this.#runtime = undefined;
+    this.#fetches.clear();
+    for (const { respond, stream } of this.#open.values()) {
+      if (stream) stream.end();
+      else respond(errorReply(503, "no_replica", "the replica stopped before it responded"));
+    }
+    this.#open.clear();
+  }
+}
+
+/** @returns {Promise<Reply>} */
+async function fetchOutside(/** @type {Fetch} */ { method, url, headers, body, timeoutMs, readBytes }) {
+  // `AbortSignal.timeout` cannot be cancelled, and would delay the hibernation.
+  const stop = new AbortController();
+  const timer = setTimeout(() => stop.abort(new Error("no response in time")), timeoutMs);
+  try {
+    const content = method === "GET" ? null : body;
+    const response = await fetch(url, { method, headers, body: content, redirect: "manual", signal: stop.signal });
+    const head = { status: response.status, headers: headerBlock(response.headers) };
+    return { ...head, body: await readUpTo(response.body, readBytes) };
+  } finally {
+    clearTimeout(timer);
+  }
+}

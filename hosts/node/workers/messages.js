@@ -1,0 +1,52 @@
+// Requests and responses as plain objects, which both the runtime and Cloudflare's RPC accept.
+
+/**
+ * @typedef {object} Call
+ * @property {"trusted" | "network"} caller
+ * @property {string} method
+ * @property {string} target The path and the query.
+ * @property {string} headers One `name: value` per line.
+ * @property {Uint8Array} body
+ *
+ * @typedef {{status: number, headers: string, body: string | Uint8Array | ReadableStream}} Reply
+ */
+
+export const NO_BODY = new Uint8Array();
+/** The runtime rejects a body of this size, so it never needs more of one. */
+export const CALL_BYTES_MAX = (2 << 20) + 1;
+
+export function headerBlock(/** @type {Iterable<[string, string]>} */ headers) {
+  let block = "";
+  // A line break would start another header. With a space, the replica rejects the value.
+  for (const [name, value] of headers) block += `${name}: ${value.replace(/[\r\n]/g, " ")}\n`;
+  return block;
+}
+
+/** @returns {Call} */
+export function trustedCall(/** @type {string} */ method, /** @type {string} */ target, headers = "", text = "") {
+  return { caller: "trusted", method, target, headers, body: new TextEncoder().encode(text).slice(0, CALL_BYTES_MAX) };
+}
+
+/** @returns {Call} */
+export function publicCall(/** @type {Request} */ { method, url, headers }, /** @type {Uint8Array} */ body) {
+  const { pathname, search } = new URL(url);
+  return { caller: "network", method, target: pathname + search, headers: headerBlock(headers), body };
+}
+
+export function toResponse(/** @type {Reply} */ { status, headers, body }) {
+  const response = new Response(status === 204 || status === 304 ? null : body, { status });
+  response.headers.delete("content-type");
+  for (const [, name, value] of headers.matchAll(/^([\w-]+): ([\t -~]*)$/gm)) response.headers.append(name, value);
+  return response;
+}
+
+/** @returns {Reply} */
+export function errorReply(/** @type {number} */ status, /** @type {string} */ code, /** @type {string} */ message) {
+  return { status, headers: "content-type: application/json\n", body: JSON.stringify({ error: { code, message } }) };
+}
+
+/** Returns an error whose `retry-after` tells clients that nothing was applied. */
+export function retryableReply(/** @type {string} */ code, /** @type {string} */ message) {
+  const reply = errorReply(503, code, message);
+  return { ...reply, headers: `${reply.headers}retry-after: 1\n` };
+}

@@ -1,0 +1,66 @@
+// Derives a replica's settings from the variables and secrets of its Worker.
+
+/** The name of the bucket, and so the first path segment of the S3 route. */
+export const BUCKET = "dayfly-log";
+/** Requests to this origin go to the home's storage, and never to the network. */
+export const LOG_ORIGIN = "https://log.invalid";
+/** An isolate has 128 MB for the home, an isolate replica, a snapshot and the application. */
+const MIB_MAX = { DAYFLY_STORE_MIB: 8, DAYFLY_IDEMPOTENCY_MIB: 2 };
+const DEFAULTS = { ...MIB_MAX, DAYFLY_CLUSTER: "main", DAYFLY_WATCHES: 1000 };
+const FIXED = {
+  DAYFLY_BROKER: `s3://${BUCKET}`,
+  DAYFLY_BUCKET_ENDPOINT: LOG_ORIGIN,
+  DAYFLY_BUCKET_ADDRESSING: "path",
+  DAYFLY_BUCKET_ACCESS_KEY_ID: "unused",
+  DAYFLY_BUCKET_SECRET_ACCESS_KEY: "unused",
+  // Replicas with one name would stop each other.
+  DAYFLY_NAME: "",
+};
+const SECRET_LENGTH_MIN = 32;
+
+export class WorkerSettings {
+  #given;
+
+  constructor(/** @type {object} */ env) {
+    this.#given = textVariables(env);
+    const { DAYFLY_ALLOW_ANONYMOUS: anonymous, DAYFLY_S3_SECRET: s3Secret, ...rest } = this.#given;
+    /** The variables that the runtime reads. */
+    this.variables = textVariables({ ...DEFAULTS, ...rest, ...FIXED });
+    this.cluster = this.variables.DAYFLY_CLUSTER;
+    /** @type {string | undefined} */
+    this.s3Secret = s3Secret;
+    this.allowsAnonymous = anonymous === "true";
+  }
+
+  /** Returns what is wrong with the settings for this platform. The runtime checks the others. */
+  problem() {
+    const given = this.#given;
+    const fixed = Object.keys(FIXED).find((name) => name in given);
+    if (fixed) return `${fixed} cannot be set, because the Durable Object stores the database`;
+    for (const [name, max] of Object.entries(MIB_MAX)) {
+      if (Number(given[name]) > max) return `${name} must be at most ${max}, because an isolate has only 128 MB`;
+    }
+    if (![undefined, "true", "false"].includes(given.DAYFLY_ALLOW_ANONYMOUS)) {
+      return "DAYFLY_ALLOW_ANONYMOUS must be true or false";
+    }
+    if (this.s3Secret && this.s3Secret.length < SECRET_LENGTH_MIN) {
+      return `DAYFLY_S3_SECRET must have at least ${SECRET_LENGTH_MIN} characters`;
+    }
+    return undefined;
+  }
+}
+
+/** Wrangler passes a variable as any JSON value, beside the bindings. */
+function textVariables(/** @type {object} */ env) {
+  /** @type {Record<string, string>} */
+  const variables = {};
+  for (const [name, value] of Object.entries(env)) {
+    if (!/^(DAYFLY|AWS)_/.test(name) || value === null) continue;
+    const isJsonObject = Object.getPrototypeOf(value) === Object.prototype;
+    const isBinding = Object(value) === value && !isJsonObject && !Array.isArray(value);
+    if (isBinding) continue;
+    const text = isJsonObject ? JSON.stringify(value) : String(value).trim();
+    if (text) variables[name] = text;
+  }
+  return variables;
+}
