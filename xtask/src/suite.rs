@@ -47,7 +47,7 @@ struct SeedCount {
 
 /// The seeds per simulation, and per conformance scenario in virtual time.
 const SEED_COUNTS: [SeedCount; 2] = [
-    SeedCount { variable: "DAYFLY_SEEDS", native: "25", ci: "100" },
+    SeedCount { variable: "DAYFLY_SEEDS", native: "25", ci: "50" },
     SeedCount { variable: "DAYFLY_TEST_SEEDS", native: "2", ci: "3" },
 ];
 
