@@ -9,7 +9,7 @@ const limiter = db.limiter("pages", { limit: 5, windowMs: 60_000 });
 export default {
   async fetch(request) {
     // The HTTP API needs an access token, and the S3 route needs a signature.
-    if (new URL(request.url).pathname !== "/") return db.fetch(request);
+    if (/^\/(v1|dayfly-log)\//.test(new URL(request.url).pathname)) return db.fetch(request);
 
     const { allowed, retryAfterMs } = await limiter.hit(request.headers.get("cf-connecting-ip") ?? "unknown");
     if (!allowed) {

@@ -9,7 +9,7 @@ export { DayflyError, JsonNumber, parse, stringify } from "./generated/client/in
  * `new_sqlite_classes`. Its settings are the Worker's `DAYFLY_*` variables and secrets.
  */
 export class DayflyHome extends DurableObject {
-  /** Serves the HTTP API, which needs an access token, and the S3 route, which needs a signature. */
+  /** Serves the HTTP API and the S3 route, which need an access token and a signature. */
   fetch(request: Request): Promise<Response>;
 }
 

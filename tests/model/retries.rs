@@ -4,9 +4,10 @@
 //! 2. A logout is final.
 //! 3. A retried write takes effect once.
 //!
-//! The model has one register, three replicas, and no merge rule. Replicas remember everything about
-//! every request, apart from the values that they have overwritten. The check tries each result that
-//! any rule could then return. `docs/internals/storage.md` explains the history that it finds.
+//! The model has one register, three replicas, and no merge rule. Replicas remember everything
+//! about every request, apart from the values that they have overwritten. The check tries each
+//! result that any rule could then return. `docs/internals/storage.md` explains the history that it
+//! finds.
 
 use std::collections::BTreeSet;
 

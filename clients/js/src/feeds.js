@@ -12,7 +12,7 @@ export function createFeeds(transport, local) {
   return isEdgeRuntime() && !local ? new SeparateFeeds(transport) : new Feeds(transport, local);
 }
 
-/** Gives each subscription its own connection, which ends with the request that opened it. */
+/** Opens a connection per subscription, which ends with the request that opened it. */
 class SeparateFeeds {
   #transport;
   /** @type {WeakMap<Subscription, SingleFeed>} A cancelled request never removes its subscriptions. */

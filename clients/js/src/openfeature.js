@@ -91,7 +91,7 @@ export class DayflyProvider {
   }
 }
 
-/** Returns whether a watch would keep a function running, and so be billed, or end with a request. */
+/** Returns whether a watch would keep a billed function running, or end with a request. */
 function involvesFunction(/** @type {Dayfly} */ db) {
   const isInside = Reflect.get(globalThis, "process")?.env?.AWS_LAMBDA_RUNTIME_API;
   return Boolean(isInside) || isEdgeRuntime() || String(db[URLS]).includes(".lambda-url.");

@@ -1,6 +1,7 @@
 // A circuit breaker, so that pages do not wait for a database that is known to be down. The Python
 // client has the same rules in `_outage.py`.
 
+import { isEdgeRuntime } from "./platform.js";
 import { sleep, timing } from "./time.js";
 
 /** How long all URLs must have failed. A restart that is quicker causes no error. */
@@ -11,6 +12,8 @@ const GAP_MS = 1000;
 const MEMORY_MS = 10_000;
 /** The least time between probes, and how long after a probe's start a call still waits for it. */
 const PROBE_WAIT_MS = 100;
+/** How long the call that starts a probe waits for it, if the probe cannot outlive its request. */
+const OWN_PROBE_WAIT_MS = 1000;
 export const PROBE_TIMEOUT_MS = 2000;
 
 export class OutageDetector {
@@ -48,14 +51,16 @@ export class OutageDetector {
    */
   async hasEnded(probe) {
     const age = () => timing.now() - this.#probe.began;
+    let waitMs = PROBE_WAIT_MS;
     // An edge runtime abandons a probe together with the request that started it.
     if (age() > (this.#probe.isDone ? PROBE_WAIT_MS : PROBE_TIMEOUT_MS)) {
       const started = { began: timing.now(), isDone: false };
       const finish = () => void (started.isDone = true);
       probe().then(finish, finish);
       this.#probe = started;
+      if (isEdgeRuntime()) waitMs = OWN_PROBE_WAIT_MS;
     }
-    while (this.isKnown && !this.#probe.isDone && age() < PROBE_WAIT_MS) await sleep(2);
+    while (this.isKnown && !this.#probe.isDone && age() < waitMs) await sleep(2);
     return !this.isKnown;
   }
 }

@@ -662,7 +662,7 @@ impl<H: Host> Driver<H> {
 
     /// Returns how long a freeze waits for the broker. One that begins early can use the rest of
     /// its period, because giving up costs an inbox check after the next wake.
-    pub fn freeze_patience(&self, now: Now) -> Duration {
+    pub fn freeze_timeout(&self, now: Now) -> Duration {
         self.granted_until.saturating_sub(now.wall).clamp(self.policy.lease.freeze_patience(), SETTLE_MAX)
     }
 

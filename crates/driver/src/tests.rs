@@ -534,7 +534,7 @@ fn idle_timeout_ends_period_unless_grant_has_none() {
 
 #[test]
 fn early_freeze_waits_for_a_slow_broker_within_the_grant() {
-    for (grant_ms, patience_ms) in [(10_000, 2_000), (1_050, 1_000)] {
+    for (grant_ms, timeout_ms) in [(10_000, 2_000), (1_050, 1_000)] {
         let first = Grant { until_ms: EPOCH_MS + grant_ms, quiet_ms: Some(50) };
         let mut rig = Rig::new(Lease::Granted { first, margin_ms: 100 });
         rig.effects.quiet = true;
@@ -543,7 +543,7 @@ fn early_freeze_waits_for_a_slow_broker_within_the_grant() {
         rig.turn();
         rig.effects.frames = vec![1];
         assert_eq!(rig.advance(50)[..2], ["suspend", "publish [1]"]);
-        rig.advance(patience_ms - 1);
+        rig.advance(timeout_ms - 1);
         assert!(rig.driver.is_draining());
         rig.advance(1);
         assert!(rig.driver.is_frozen());

@@ -554,9 +554,9 @@ impl EventLoop {
                 }
                 Task::Connect => self.component.connection.begin_attaching(),
                 Task::Disconnect => {
-                    let patience = self.component.driver.freeze_patience(self.component.clock.now());
+                    let limit = self.component.driver.freeze_timeout(self.component.clock.now());
                     if let Some(link) = self.component.connection.take_link()
-                        && timeout(patience, link.detach()).await.is_err()
+                        && timeout(limit, link.detach()).await.is_err()
                     {
                         self.component.driver.abandoned_link();
                     }

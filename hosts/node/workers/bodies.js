@@ -2,27 +2,35 @@
 
 import { Buffer } from "node:buffer";
 
-/** The memory for all request bodies that are still arriving at one home. */
-const BUFFERED_BYTES_MAX = 16 << 20;
 const ARRIVAL_MS = 120_000;
 
 export class BusyError extends Error {}
 
+/** Limits the memory of the request bodies that are still arriving. */
 export class BodyBudget {
-  #bufferedBytes = 0;
+  #bytesMax;
+  /** @type {Set<BodyReader>} */
+  #readers = new Set();
 
-  /** Like `readUpTo`, but throws a `BusyError` if other requests have used up the memory. */
+  constructor(/** @type {number} */ bytesMax) {
+    this.#bytesMax = bytesMax;
+  }
+
+  /** Like `readUpTo`, but throws a `BusyError` if other requests need the memory. */
   async read(/** @type {Request} */ { body }, /** @type {number} */ limit) {
-    let ownBytes = 0;
-    try {
-      return await readUpTo(body, limit, (bytes) => {
-        ownBytes += bytes;
-        this.#bufferedBytes += bytes;
-        if (this.#bufferedBytes > BUFFERED_BYTES_MAX) throw new BusyError("too many large requests are in progress");
-      });
-    } finally {
-      this.#bufferedBytes -= ownBytes;
-    }
+    if (!body) return new Uint8Array();
+    const reader = new BodyReader(body);
+    this.#readers.add(reader);
+    return reader.read(limit, () => this.#enforce()).finally(() => this.#readers.delete(reader));
+  }
+
+  /** Drops the largest body, so that stalled uploads cannot keep ordinary writes out. */
+  #enforce() {
+    const readers = [...this.#readers];
+    if (readers.reduce((sum, { length }) => sum + length, 0) <= this.#bytesMax) return;
+    const largest = readers.reduce((one, other) => (other.length > one.length ? other : one));
+    this.#readers.delete(largest);
+    largest.fail(new BusyError("too many large requests are in progress"));
   }
 }
 
@@ -30,34 +38,48 @@ export class BodyBudget {
  * Returns the first `limit` bytes of a body.
  * @param {import("./messages.js").Reply["body"] | null} body
  * @param {number} limit
- * @param {(bytes: number) => void} [onChunk]
- * @returns {Promise<Uint8Array>}
  */
-export async function readUpTo(body, limit, onChunk) {
+export async function readUpTo(body, limit) {
   if (body instanceof Uint8Array) return body;
-  if (body === null || typeof body === "string") return Buffer.from(body ?? "");
-  const reader = body.getReader();
-  const cancel = () => void reader.cancel().catch(() => {});
-  /** @type {Uint8Array[]} */
-  const chunks = [];
-  let length = 0;
-  let isLate = false;
-  const timer = setTimeout(() => {
-    isLate = true;
-    cancel();
-  }, ARRIVAL_MS);
-  try {
-    while (length < limit) {
-      const { done, value } = await reader.read();
-      if (isLate) throw new Error(`the body did not arrive within ${ARRIVAL_MS} ms`);
-      if (done) break;
-      chunks.push(value);
-      length += value.length;
-      onChunk?.(value.length);
+  return body === null || typeof body === "string" ? Buffer.from(body ?? "") : new BodyReader(body).read(limit);
+}
+
+class BodyReader {
+  length = 0;
+  #reader;
+  /** @type {Error | undefined} */
+  #error;
+
+  constructor(/** @type {ReadableStream<Uint8Array>} */ body) {
+    this.#reader = body.getReader();
+  }
+
+  async read(/** @type {number} */ limit, onChunk = () => {}) {
+    const chunks = [];
+    const timer = setTimeout(() => this.fail(new Error(`the body did not arrive within ${ARRIVAL_MS} ms`)), ARRIVAL_MS);
+    try {
+      while (this.length < limit) {
+        const { done, value } = await this.#reader.read();
+        if (done) break;
+        chunks.push(value);
+        this.length += value.length;
+        onChunk();
+      }
+    } catch (/** @type {any} */ error) {
+      this.#error ??= error;
     }
-    return Buffer.concat(chunks, Math.min(length, limit));
-  } finally {
     clearTimeout(timer);
-    cancel();
+    this.#cancel();
+    if (this.#error) throw this.#error;
+    return Buffer.concat(chunks, Math.min(this.length, limit));
+  }
+
+  fail(/** @type {Error} */ error) {
+    this.#error = error;
+    this.#cancel();
+  }
+
+  #cancel() {
+    this.#reader.cancel().catch(() => {});
   }
 }

@@ -30,7 +30,7 @@ export function startRuntime(variables, scheduling) {
 
 /**
  * On Cloudflare, time advances only at I/O. Readings must differ anyway, because the runtime
- * compares them to tell whether a read of the log began before or after a request.
+ * compares them to decide whether a read of the log began before or after a request.
  */
 function steadyNs() {
   const now = BigInt(Math.floor(performance.now())) * 1_000_000n;

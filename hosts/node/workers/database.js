@@ -11,6 +11,8 @@ import { errorReply, headerBlock, NO_BODY, publicCall, toResponse, trustedCall }
 
 /** The client's base URL. It appears only in error messages. */
 const HOME_URL = "http://home.invalid";
+/** More would not fit in an isolate beside a home. */
+const REPLICAS_MAX = 2;
 
 /** @type {Map<string, IsolateReplica>} By the id of their home. */
 const replicas = new Map();
@@ -59,7 +61,9 @@ class Router {
   #readLocally(/** @type {import("./messages.js").Call} */ call) {
     if (!this.#options.replica || !isLocalRead(call)) return undefined;
     const id = this.#id().toString();
-    if (!replicas.has(id)) replicas.set(id, new IsolateReplica((url, headers) => this.#home().readLog(url, headers)));
+    if (!replicas.has(id) && replicas.size < REPLICAS_MAX) {
+      replicas.set(id, new IsolateReplica((url, headers) => this.#home().readLog(url, headers)));
+    }
     return replicas.get(id)?.read(call);
   }
 

@@ -1,6 +1,6 @@
 /** A stream is paused once this many characters are unread. */
 const UNREAD_MAX = 16 << 10;
-/** A client that reads nothing for this long is dropped, since it keeps the home from hibernating. */
+/** A client that reads nothing for this long is dropped, so that the home can hibernate. */
 const STALL_MS = 60_000;
 
 /** The body of a response with server-sent events. */

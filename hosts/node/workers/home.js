@@ -3,6 +3,7 @@ import { BodyBudget, BusyError } from "./bodies.js";
 import { HomeReplica } from "./home-replica.js";
 import {
   CALL_BYTES_MAX,
+  closedReply,
   errorReply,
   NO_BODY,
   publicCall,
@@ -30,7 +31,8 @@ export class DayflyHome extends DurableObject {
   #settings = new WorkerSettings(this.env);
   #bucket = new LogBucket(new ObjectTable(this.ctx.storage), this.#settings.cluster);
   #replica = new HomeReplica(this.#settings, (request) => this.#accessLog(request));
-  #bodies = new BodyBudget();
+  #apiBodies = new BodyBudget(4 * CALL_BYTES_MAX);
+  #s3Bodies = new BodyBudget(OBJECT_BYTES_MAX);
 
   /** Serves a call of a Worker's client. */
   request(/** @type {import("./messages.js").Call} */ call) {
@@ -68,14 +70,15 @@ export class DayflyHome extends DurableObject {
   }
 
   async #serveApi(/** @type {Request} */ request) {
-    return this.#replica.request(publicCall(request, await this.#bodies.read(request, CALL_BYTES_MAX)));
+    if (!this.#settings.isPublic) return closedReply();
+    return this.#replica.request(publicCall(request, await this.#apiBodies.read(request, CALL_BYTES_MAX)));
   }
 
   async #serveS3(/** @type {Request} */ request) {
     const rejection = await this.#checkS3Head(request);
     if (rejection) return rejection;
     const { method, url, headers } = request;
-    const body = await this.#bodies.read(request, OBJECT_BYTES_MAX);
+    const body = await this.#s3Bodies.read(request, OBJECT_BYTES_MAX);
     return checkBodyHash(request, body) ?? this.#accessLog({ method, url, headers: [...headers], body });
   }
 

@@ -5,7 +5,7 @@ import { waitUntil } from "cloudflare:workers";
 import { readUpTo } from "./bodies.js";
 import { startRuntime } from "./component.js";
 import { EventStream } from "./event-stream.js";
-import { errorReply, headerBlock, retryableReply } from "./messages.js";
+import { closedReply, errorReply, headerBlock, retryableReply } from "./messages.js";
 import { LOG_ORIGIN } from "./settings.js";
 
 /**
@@ -20,8 +20,6 @@ import { LOG_ORIGIN } from "./settings.js";
  * @property {(request: import("./s3.js").LogRequest) => Promise<Reply>} accessLog
  * @property {() => void} onWork Called when a poll has become due, except by `request` and `call`.
  */
-
-const CLOSED = "the HTTP API is closed: set DAYFLY_TOKEN_KEYS or DAYFLY_TOKEN_JWKS to accept access tokens";
 
 /** Runs one replica until it fails. */
 export class Host {
@@ -46,6 +44,7 @@ export class Host {
       const problem = settings.problem();
       if (problem) throw new TypeError(problem);
       const { setting } = (this.#runtime = startRuntime({ ...settings.variables, ...overrides }, scheduling));
+      // The runtime decides whether a value, such as an empty list, counts as given.
       this.#isPublic = settings.allowsAnonymous || Boolean(setting("token-keys") || setting("token-jwks"));
     } catch (/** @type {any} */ error) {
       this.#stop(error.message);
@@ -72,7 +71,7 @@ export class Host {
    * @returns {Reply | undefined}
    */
   request({ caller, method, target, headers, body }, respond) {
-    if (caller !== "trusted" && !this.#isPublic && !this.failure) return errorReply(403, "forbidden", CLOSED);
+    if (caller !== "trusted" && !this.#isPublic && !this.failure) return closedReply();
     const id = (this.#lastId = (this.#lastId + 1) % 2 ** 32);
     const reply = this.call((runtime) => runtime.request(id, caller, method, target, headers, body));
     if (this.failure) {

@@ -78,7 +78,7 @@ export class IsolateReplica {
   }
 }
 
-/** Tells from a request's head whether it is a read that may be stale. */
+/** Returns whether a request is a read that may be stale. */
 export function isLocalRead(/** @type {Call} */ { method, target, headers }) {
   const isRead = method === "GET" ? /^\/v1\/(data|keys)\b/.test(target) : method === "POST" && target === "/v1/read";
   return isRead && !/^(dayfly-fresh:|accept:.*event-stream)/im.test(headers) && !isLongPoll(target, headers);

@@ -14,6 +14,8 @@
 export const NO_BODY = new Uint8Array();
 /** The runtime rejects a body of this size, so it never needs more of one. */
 export const CALL_BYTES_MAX = (2 << 20) + 1;
+/** The home cannot see that the client of a long poll has gone, and stays awake until it ends. */
+const WAIT_SECONDS_MAX = 30;
 
 export function headerBlock(/** @type {Iterable<[string, string]>} */ headers) {
   let block = "";
@@ -30,7 +32,11 @@ export function trustedCall(/** @type {string} */ method, /** @type {string} */ 
 /** @returns {Call} */
 export function publicCall(/** @type {Request} */ { method, url, headers }, /** @type {Uint8Array} */ body) {
   const { pathname, search } = new URL(url);
-  return { caller: "network", method, target: pathname + search, headers: headerBlock(headers), body };
+  const limitWait = (/** @type {string} */ seconds) => String(Math.min(Number(seconds), WAIT_SECONDS_MAX));
+  const own = new Map(headers);
+  const prefer = own.get("prefer");
+  if (prefer) own.set("prefer", prefer.replace(/(?<=\bwait=)\d+/gi, limitWait));
+  return { caller: "network", method, target: pathname + search, headers: headerBlock(own), body };
 }
 
 export function toResponse(/** @type {Reply} */ { status, headers, body }) {
@@ -45,7 +51,11 @@ export function errorReply(/** @type {number} */ status, /** @type {string} */ c
   return { status, headers: "content-type: application/json\n", body: JSON.stringify({ error: { code, message } }) };
 }
 
-/** Returns an error whose `retry-after` tells clients that nothing was applied. */
+export function closedReply() {
+  return errorReply(403, "forbidden", "the HTTP API is closed until DAYFLY_TOKEN_KEYS or DAYFLY_TOKEN_JWKS is set");
+}
+
+/** Returns an error whose `retry-after` shows that nothing was applied. */
 export function retryableReply(/** @type {string} */ code, /** @type {string} */ message) {
   const reply = errorReply(503, code, message);
   return { ...reply, headers: `${reply.headers}retry-after: 1\n` };

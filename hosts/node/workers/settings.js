@@ -16,10 +16,12 @@ const FIXED = {
   // Replicas with one name would stop each other.
   DAYFLY_NAME: "",
 };
+const SECRET_NAME = /^DAYFLY_\w+_(KEYS|JWKS|SECRET)$/;
 const SECRET_LENGTH_MIN = 32;
 
 export class WorkerSettings {
   #given;
+  #boundSecret;
 
   constructor(/** @type {object} */ env) {
     this.#given = textVariables(env);
@@ -30,10 +32,13 @@ export class WorkerSettings {
     /** @type {string | undefined} */
     this.s3Secret = s3Secret;
     this.allowsAnonymous = anonymous === "true";
+    this.isPublic = this.allowsAnonymous || Boolean(rest.DAYFLY_TOKEN_KEYS || rest.DAYFLY_TOKEN_JWKS);
+    this.#boundSecret = Object.entries(env).find(([name, value]) => SECRET_NAME.test(name) && isBinding(value))?.[0];
   }
 
-  /** Returns what is wrong with the settings for this platform. The runtime checks the others. */
+  /** Returns the error of a setting that is specific to Workers. The runtime checks the others. */
   problem() {
+    if (this.#boundSecret) return `${this.#boundSecret} must be a secret or a variable of the Worker, not a binding`;
     const given = this.#given;
     const fixed = Object.keys(FIXED).find((name) => name in given);
     if (fixed) return `${fixed} cannot be set, because the Durable Object stores the database`;
@@ -55,12 +60,17 @@ function textVariables(/** @type {object} */ env) {
   /** @type {Record<string, string>} */
   const variables = {};
   for (const [name, value] of Object.entries(env)) {
-    if (!/^(DAYFLY|AWS)_/.test(name) || value === null) continue;
-    const isJsonObject = Object.getPrototypeOf(value) === Object.prototype;
-    const isBinding = Object(value) === value && !isJsonObject && !Array.isArray(value);
-    if (isBinding) continue;
-    const text = isJsonObject ? JSON.stringify(value) : String(value).trim();
+    if (!/^(DAYFLY|AWS)_/.test(name) || isBinding(value)) continue;
+    const text = isJsonObject(value) ? JSON.stringify(value) : String(value ?? "").trim();
     if (text) variables[name] = text;
   }
   return variables;
+}
+
+function isBinding(/** @type {unknown} */ value) {
+  return Object(value) === value && !isJsonObject(value) && !Array.isArray(value);
+}
+
+function isJsonObject(/** @type {unknown} */ value) {
+  return Boolean(value) && Object.getPrototypeOf(value) === Object.prototype;
 }

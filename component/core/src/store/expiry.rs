@@ -68,8 +68,8 @@ pub(super) struct Deadlines {
     /// The earliest deadline added to `pending` since the last call to
     /// `take_earliest_added_deadline`.
     earliest_added: Option<Timestamp>,
-    /// Items with a TTL whose entries have changed since the last call to `take_changed_items`, each
-    /// with the TTL metadata that it has lost. A whole key is listed only if it has lost some.
+    /// Items with a TTL whose entries have changed since the last call to `take_changed_items`,
+    /// each with the TTL metadata that it has lost. A whole key is listed only if it has lost some.
     pub changed: BTreeMap<ItemKey, Vec<RemovedMetadata>>,
     /// Set while a write changes a total under a sole TTL, which can need no correction.
     pub ignores_values: bool,

@@ -8,7 +8,8 @@
 //! All expiry entries of a key are conditional. They are void unless they bound a live value, so a
 //! TTL cannot outlive a deletion of its key.
 //!
-//! A key's fallbacks (`lost_deadlines.rs`) hold bounds too, and share the latest of their deadlines.
+//! A key's fallbacks (`lost_deadlines.rs`) hold bounds too, and share the latest of their
+//! deadlines.
 
 use std::collections::BTreeMap;
 

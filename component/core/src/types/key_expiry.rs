@@ -189,8 +189,8 @@ pub fn cover(write: &mut Write<'_>, key: &Cell, time: Timestamp, dots: &[Dot]) -
 }
 
 /// Returns another cell in which to increment a counter field, if the writer's total in `cell` has
-/// expired with the key or has a fallback deadline. The writer then counts from zero, and the former
-/// total stays intact.
+/// expired with the key or has a fallback deadline. The writer then counts from zero, and the
+/// former total stays intact.
 pub fn counter_cell(write: &Write<'_>, cell: &Cell) -> Option<Cell> {
     let store = write.store();
     let ttl = store.key_ttl(cell).filter(|ttl| !ttl.ended.is_empty() || ttl.fallback.is_some())?;

@@ -371,7 +371,7 @@ impl<H: Host> Driver<H> {
                 }
                 self.finish_invocation(false, now);
                 self.granted_until = self.awake_until.unwrap_or_default();
-                self.begin_drain(false, self.freeze_patience(now), now);
+                self.begin_drain(false, self.freeze_timeout(now), now);
                 if let DriverPhase::Draining(drain) = &mut self.phase {
                     drain.is_notified = true;
                 }

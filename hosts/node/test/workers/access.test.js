@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { makeToken, TOKEN_KEYS } from "../../../../clients/js/test/servers.js";
+import { WorkerSettings } from "../../workers/settings.js";
 import { awaitLocalReads } from "./fixtures.js";
-import { deploy } from "./workerd.js";
+import { deploy, OPEN } from "./workerd.js";
 
 const COUNTER = "/v1/data/gcounter/n";
 const WRITE = { method: "POST", body: '{"increment":1}' };
@@ -48,11 +49,17 @@ test("a wrong setting is named, and changes no data", async (t) => {
     DAYFLY_RETENTION: "long",
   };
   for (const [name, value] of Object.entries(wrong)) {
-    await restart({ vars: { [name]: value } });
-    assert.equal((await fetch(edge.url + COUNTER, WRITE)).status, 503);
+    await restart({ vars: { ...OPEN, [name]: value } });
+    assert.equal((await fetch(edge.url + COUNTER, WRITE)).ok, false);
     await assert.rejects(edge.run("getWith", { deadlineMs: 1000 }, "n"), new RegExp(name));
   }
   await restart();
   await assert.rejects(edge.run("getWith", { replicas: true }, "n"), /replicas/);
   assert.equal(await edge.run("get", "n"), 1);
+});
+
+test("keys that are given as a binding are not ignored", () => {
+  const binding = new Map();
+  assert.match(new WorkerSettings({ DAYFLY_CLUSTER_KEYS: binding }).problem(), /DAYFLY_CLUSTER_KEYS.*not a binding/);
+  assert.equal(new WorkerSettings({ DAYFLY_HOME: binding }).problem(), undefined);
 });

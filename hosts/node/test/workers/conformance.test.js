@@ -13,7 +13,7 @@ const VARIANTS = {
 
 async function checkConformance(t, vars) {
   const { edge } = await deploy(t, { vars });
-  const token = vars.DAYFLY_TOKEN_KEYS ? ["--token", makeToken("--may", "read,write,admin")] : [];
+  const token = vars.DAYFLY_TOKEN_KEYS ? ["--token", makeToken("--may", "all")] : [];
   const { code, stdout, output } = await command("conformance", "--url", edge.url, ...token);
   assert.equal(code, 0, output.replace(/^(passed|skipped) .*\n/gm, ""));
   const { readLog, fetch } = await edge.run("counts");

@@ -5,7 +5,7 @@ import { Dayfly } from "../../generated/client/src/index.js";
 import { awaitLocalReads, times } from "./fixtures.js";
 import { deploy, OPEN } from "./workerd.js";
 
-/** Repeats `write` in eight loops, and causes a fault after every 40 writes. Returns their number. */
+/** Repeats `write` in eight loops, with a fault after every 40 writes. Returns their number. */
 async function writeThrough(faults, write) {
   let [count, isDone] = [0, false];
   const loops = times(8, async (index) => {
@@ -69,6 +69,17 @@ test("an isolate replica recovers from a read of the log that never ends", async
   await edge.run("fault", { hangingReads: 1 });
   assert.deepEqual(await edge.run("incrementAndGet", "n"), [1, 1]);
   await awaitLocalReads(edge);
+});
+
+test("a limiter notices that a distant home has recovered", async (t) => {
+  const { edge } = await deploy(t, { vars: { DELAY_MS: 200 } });
+  await edge.run("get", "n");
+  await edge.run("fault", { isHomeDown: true });
+  await eventually(() => assert.rejects(edge.run("hitUrgently"), /nothing was sent/));
+  await edge.run("fault", { isHomeDown: false });
+  let tries = 0;
+  await eventually(() => (tries++, edge.run("hitUrgently")));
+  assert.ok(tries < 50, `${tries} tries`);
 });
 
 test("full storage fails a write with its cause, and keeps the earlier ones", async (t) => {

@@ -15,7 +15,7 @@ export function awaitLocalReads(isolate) {
   });
 }
 
-/** Passes batches of new registers to `write` until it fails. Returns their number and the error. */
+/** Passes batches of new registers to `write` until it fails. Returns a count and the error. */
 export async function fill(write, valueBytes) {
   const length = Math.min(500, Math.ceil(60_000 / valueBytes));
   const register = () => ({ type: "lwwregister", key: randomUUID(), set: randomBytes(valueBytes / 2).toString("hex") });

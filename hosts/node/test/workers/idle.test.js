@@ -31,6 +31,12 @@ describe("an idle home", { concurrency: true }, () => {
     await eventually(async () => assert.ok((await home.run("counts")).starts > 1));
   });
 
+  it("does not hold a long poll for minutes", async (t) => {
+    const { edge } = await deploy(t, { vars: OPEN });
+    const init = { headers: { prefer: "wait=600" }, signal: AbortSignal.timeout(90_000) };
+    assert.match(await (await fetch(`${edge.url}/v1/data/gcounter/n?until=1`, init)).text(), /not_yet/);
+  });
+
   for (const [name, fail] of [
     ["failed", (response) => response.writeHead(500).end()],
     ["was interrupted", () => {}],

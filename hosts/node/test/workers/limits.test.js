@@ -72,7 +72,16 @@ test("large bodies get an error instead of using up the memory", async (t) => {
     return upload;
   });
   await eventually(() => assert.ok(statuses.includes(503)));
-  for (const upload of unfinished) upload.destroy();
   const write = { method: "POST", body: '{"increment":1}'.padEnd(900_000) };
   await eventually(async () => assert.equal((await fetch(`${home.url}/v1/data/gcounter/n`, write)).status, 200));
+  for (const upload of unfinished) upload.destroy();
+});
+
+test("an isolate keeps replicas of only a few databases", async (t) => {
+  const { edge } = await deploy(t);
+  const read = (index) => edge.run("getWith", { name: `tenant${index}`, replica: true }, "n");
+  await times(2, read);
+  const before = await edge.run("wasmBytes");
+  assert.deepEqual(await times(6, read), Array(6).fill(0));
+  assert.ok((await edge.run("wasmBytes")) < 2 * before);
 });

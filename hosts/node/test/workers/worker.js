@@ -1,4 +1,4 @@
-// The Worker under test. REPLICA enables isolate replicas, and DELAY_MS is the round trip to the home.
+// The Worker under test. REPLICA enables isolate replicas, and DELAY_MS delays the home.
 
 import { noteIo } from "./frozen-clock.js";
 import { DurableObject, env } from "cloudflare:workers";
@@ -7,7 +7,7 @@ import { clientActions, runAction } from "./actions.js";
 
 /** What this isolate has done. Reading it does not wake the home. */
 const counts = { request: 0, readLog: 0, fetch: 0, starts: 0, alarms: 0, rowsWritten: 0, rowBytesMax: 0 };
-const faults = { hangingReads: 0, isDiskFull: false };
+const faults = { hangingReads: 0, isDiskFull: false, isHomeDown: false };
 const memories = [];
 
 WebAssembly.Instance = new Proxy(WebAssembly.Instance, {
@@ -78,6 +78,7 @@ export class PlainCounter extends DurableObject {
 
 async function callHome(stub, method, args) {
   counts[method]++;
+  if (faults.isHomeDown) throw new Error("the home is down");
   if (method === "readLog" && faults.hangingReads-- > 0) return new Promise(() => {});
   if (env.DELAY_MS) await scheduler.wait(env.DELAY_MS / 2);
   const result = await stub[method](...args);
@@ -109,6 +110,7 @@ const actions = {
       .evict()
       .catch((error) => error.message),
   getWith: (options, key) => connect(env.DAYFLY, options).gcounter(key).get(),
+  hitUrgently: async () => (await db.limiter("urgent", { limit: 100, windowMs: 60_000 }).hit("anna")).allowed,
   getLocally: (key) => local.gcounter(key).get(),
   plain: (method) => env.COUNTER.getByName("n")[method](),
   wasmBytes() {

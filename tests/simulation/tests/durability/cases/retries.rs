@@ -71,8 +71,8 @@ fn retry_waits_only_briefly_for_a_silent_broker() {
     assert_eq!(pair.read(pair.other, "gcounter"), 1);
 }
 
-/// The history that `tests/model/retries.rs` finds. No result keeps all rules, and the store keeps a
-/// value rather than none.
+/// The history that `tests/model/retries.rs` finds. No result keeps all rules, and the store keeps
+/// a value rather than none.
 #[test]
 fn retry_that_overwrites_a_later_login_counts_as_a_new_write() {
     let (mut pair, headers) = (Pair::new(), [KEY, RETRY, ("dayfly-broker", "optional")]);
