@@ -88,7 +88,8 @@ export class Host {
     for (const [id, deadline] of this.#fetches) if (deadline <= Date.now()) this.#fail(id, "no response in time");
     const { commands = [], timeoutMs = Infinity } = this.call((runtime) => runtime.poll()) ?? {};
     for (const command of commands) if (this.#runtime) this.#perform(command);
-    return Math.min(timeoutMs, Math.min(...this.#fetches.values()) - Date.now());
+    // A timer of 0 ms does not advance Cloudflare's clock, so the next deadline might never arrive.
+    return Math.max(1, Math.min(timeoutMs, Math.min(...this.#fetches.values()) - Date.now()));
   }
 
   #perform(/** @type {{tag: string, val: any}} */ { tag, val }) {

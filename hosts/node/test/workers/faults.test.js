@@ -71,6 +71,16 @@ test("an isolate replica recovers from a read of the log that never ends", async
   await awaitLocalReads(edge);
 });
 
+test("long polls end although only the home's own timers advance its clock", async (t) => {
+  const { edge } = await deploy(t, { vars: { ...OPEN, FROZEN: true } });
+  const url = `${edge.url}/v1/data/gcounter/n`;
+  for (let round = 0; round < 3; round++) {
+    await edge.run("increment", "n");
+    const headers = { "if-none-match": (await fetch(url)).headers.get("etag"), prefer: "wait=1" };
+    assert.equal((await fetch(url, { headers, signal: AbortSignal.timeout(30_000) })).status, 304);
+  }
+});
+
 test("a limiter notices that a distant home has recovered", async (t) => {
   const { edge } = await deploy(t, { vars: { DELAY_MS: 200 } });
   await edge.run("get", "n");
