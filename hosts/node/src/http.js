@@ -1,6 +1,7 @@
 // Serves the HTTP API with node:http. The runtime component checks tokens, origins and host names.
 
 import { once } from "node:events";
+import { headersIn } from "./header-block.js";
 import { loadHttp } from "./lazy.cjs";
 
 /**
@@ -102,7 +103,7 @@ function forward(host, { method = "GET", url: target = "/", rawHeaders, socket }
         // The application may have responded already, for example in a timeout middleware.
         if (response.headersSent) return;
         response.statusCode = status;
-        for (const [, name, value] of headers.matchAll(/^([\w-]+): ([\t -~]*)$/gm)) {
+        for (const [name, value] of headersIn(headers)) {
           if (name === "vary") response.appendHeader(name, value);
           else response.setHeader(name, value);
         }

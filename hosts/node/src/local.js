@@ -1,6 +1,7 @@
 // Connects the client to the replica in its process (clients/js/src/local.js).
 
 import { DayflyError } from "../generated/client/src/error.js";
+import { headerBlock } from "./header-block.js";
 import { ReadCache } from "./read-cache.js";
 import { nextTurn, steadyMs } from "./real-time.js";
 
@@ -104,9 +105,7 @@ export class LocalReplica {
    */
   async send({ method, path, headers, body }, cancellation) {
     const host = this.#host;
-    let lines = "";
-    // A line break would start another header. With a space, the replica rejects the value.
-    for (const [name, value] of headers) lines += `${name}: ${value.replace(/[\r\n]/g, " ")}\n`;
+    const lines = headerBlock(headers);
     const reply = await new Promise((resolve, reject) => {
       /** @type {EventStream | undefined} */
       let stream;

@@ -1,8 +1,9 @@
 // Connects the client to a Durable Object. The API is documented in workers.d.ts.
 
 import { Dayfly as Client } from "../generated/client/src/database.js";
+import { headerBlock } from "../src/header-block.js";
 import { isLocalRead, IsolateReplica } from "./isolate-replica.js";
-import { errorReply, headerBlock, NO_BODY, publicCall, toResponse, trustedCall } from "./messages.js";
+import { errorReply, NO_BODY, publicCall, toResponse, trustedCall } from "./messages.js";
 
 /**
  * @typedef {import("../workers.js").WorkerOptions} WorkerOptions

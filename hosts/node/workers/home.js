@@ -5,6 +5,7 @@ import {
   CALL_BYTES_MAX,
   closedReply,
   errorReply,
+  LOADING_READ,
   NO_BODY,
   publicCall,
   retryableReply,
@@ -119,7 +120,7 @@ export class DayflyHome extends DurableObject {
 
   /** Returns the status of the replica once that has read the log, or undefined if it cannot. */
   async #status() {
-    await this.#replica.request(trustedCall("GET", "/v1/keys?limit=1"));
+    await this.#replica.request(LOADING_READ);
     const { status, body } = await this.#replica.request(trustedCall("GET", "/v1/status"));
     return status === 200 ? JSON.parse(String(body)) : undefined;
   }

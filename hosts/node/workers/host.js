@@ -2,10 +2,11 @@
 // to poll, because outside a Durable Object a timer ends with the request that started it.
 
 import { waitUntil } from "cloudflare:workers";
+import { headerBlock } from "../src/header-block.js";
 import { readUpTo } from "./bodies.js";
 import { startRuntime } from "./component.js";
 import { EventStream } from "./event-stream.js";
-import { closedReply, errorReply, headerBlock, retryableReply } from "./messages.js";
+import { closedReply, errorReply, retryableReply } from "./messages.js";
 import { LOG_ORIGIN } from "./settings.js";
 
 /**

@@ -1,6 +1,6 @@
 import { env, waitUntil } from "cloudflare:workers";
 import { Host } from "./host.js";
-import { trustedCall } from "./messages.js";
+import { LOADING_READ } from "./messages.js";
 import { s3Error } from "./s3.js";
 import { WorkerSettings } from "./settings.js";
 
@@ -45,7 +45,7 @@ export class IsolateReplica {
   /** Returns the response to a read, or undefined if the home must serve it. */
   async read(/** @type {Call} */ call) {
     if (Date.now() >= (this.#host.failure?.at ?? Infinity) + RESTART_AFTER_MS) this.#host = new Host(this.#options);
-    if (!this.#host.isReady) return void this.#request(trustedCall("GET", "/v1/keys?limit=1"));
+    if (!this.#host.isReady) return void this.#request(LOADING_READ);
     // Only the home holds long polls.
     const reply = await this.#request({ ...call, headers: call.headers.replace(/^prefer: .*\n/m, "") });
     return reply && SERVED_STATUSES.includes(reply.status) ? reply : undefined;

@@ -1,5 +1,7 @@
 // Requests and responses as plain objects, which both the runtime and Cloudflare's RPC accept.
 
+import { headerBlock, headersIn } from "../src/header-block.js";
+
 /**
  * @typedef {object} Call
  * @property {"trusted" | "network"} caller
@@ -17,12 +19,8 @@ export const CALL_BYTES_MAX = (2 << 20) + 1;
 /** The home cannot see that the client of a long poll has gone, and stays awake until it ends. */
 const WAIT_SECONDS_MAX = 30;
 
-export function headerBlock(/** @type {Iterable<[string, string]>} */ headers) {
-  let block = "";
-  // A line break would start another header. With a space, the replica rejects the value.
-  for (const [name, value] of headers) block += `${name}: ${value.replace(/[\r\n]/g, " ")}\n`;
-  return block;
-}
+/** A cheap read, which makes a replica load the log. */
+export const LOADING_READ = trustedCall("GET", "/v1/keys?limit=1");
 
 /** @returns {Call} */
 export function trustedCall(/** @type {string} */ method, /** @type {string} */ target, headers = "", text = "") {
@@ -42,7 +40,7 @@ export function publicCall(/** @type {Request} */ { method, url, headers }, /** 
 export function toResponse(/** @type {Reply} */ { status, headers, body }) {
   const response = new Response(status === 204 || status === 304 ? null : body, { status });
   response.headers.delete("content-type");
-  for (const [, name, value] of headers.matchAll(/^([\w-]+): ([\t -~]*)$/gm)) response.headers.append(name, value);
+  for (const [name, value] of headersIn(headers)) response.headers.append(name, value);
   return response;
 }
 
