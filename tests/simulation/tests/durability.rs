@@ -21,7 +21,7 @@ fn acknowledged_writes_are_never_lost() {
 fn seeds_that_found_faults_pass() {
     for (seed, fault) in [
         (267, "removing a deleted TTL leaves the values of a whole key without a deadline"),
-        (3_338, "a replica that missed a deletion gives its deadline to the next generation"),
+        (3_338, "a replica that missed a deletion applies its deadline to the next generation"),
         (7_551, "a bounded counter continues a deleted window"),
         (7_611, "an increment is written again after folding, without its deadline"),
         (103_902, "a bootstrap search ends during an outage"),
