@@ -98,35 +98,36 @@ fn serve(mut client: TcpStream, store: &str, state: &Mutex<ProxyState>) -> io::R
     let next = lock(state).faults.pop_front_if(|(prefix, _)| start.starts_with(*prefix) || name == *prefix);
     let bytes_max = lock(state).snapshot_bytes_max.filter(|_| name.starts_with("PUT snapshot-"));
     lock(state).requests.push(name);
-    let response = match next.map(|(_, fault)| fault) {
+    match next.map(|(_, fault)| fault) {
         None => {
             let (request, one_way) = (read_request(&client)?, lock(state).latency / 2);
             if bytes_max.is_some_and(|max| request.len() > max) {
                 return Ok(());
             }
             thread::sleep(one_way);
-            forward(&request, store).inspect(|_| thread::sleep(one_way))?
+            let response = forward(&request, store)?;
+            thread::sleep(one_way);
+            relay(response, client)
         }
-        Some(S3Fault::Reset) => return Ok(()),
-        Some(S3Fault::LostResponse) => return forward(&read_request(&client)?, store).map(drop),
-        Some(S3Fault::Hang) => return io::copy(&mut client, &mut io::sink()).map(drop),
+        Some(S3Fault::Reset) => Ok(()),
+        Some(S3Fault::LostResponse) => forward(&read_request(&client)?, store).map(drop),
+        Some(S3Fault::Hang) => io::copy(&mut client, &mut io::sink()).map(drop),
         Some(S3Fault::Delay(delay)) => {
             let request = read_request(&client)?;
             thread::sleep(delay);
-            forward(&request, store)?
+            relay(forward(&request, store)?, client)
         }
         Some(S3Fault::Truncated) => {
             read_request(&client)?;
-            b"HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n<List".to_vec()
+            client.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n<List")
         }
         Some(S3Fault::Status(status, code)) => {
             read_request(&client)?;
             let body = format!("<Error><Code>{code}</Code><Message>injected</Message></Error>");
-            format!("HTTP/1.1 {status} Injected\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())
-                .into()
+            let head = format!("HTTP/1.1 {status} Injected\r\nconnection: close\r\ncontent-length: {}", body.len());
+            client.write_all(format!("{head}\r\n\r\n{body}").as_bytes())
         }
-    };
-    client.write_all(&response)
+    }
 }
 
 /// Reads a request, and adds a header that makes the store close the connection after responding.
@@ -149,11 +150,43 @@ fn read_request(client: &TcpStream) -> io::Result<Vec<u8>> {
     Ok(request)
 }
 
-fn forward(request: &[u8], store: &str) -> io::Result<Vec<u8>> {
-    let (mut store, mut response) = (TcpStream::connect(store)?, Vec::new());
-    // A store that rejects a request without reading its body resets the connection afterwards.
-    match store.write_all(request).and(store.read_to_end(&mut response)) {
-        Err(error) if response.is_empty() => Err(error),
-        Ok(_) | Err(_) => Ok(response),
+/// Sends a request to the store, and returns the connection once the response has begun.
+fn forward(request: &[u8], store: &str) -> io::Result<TcpStream> {
+    let mut store = TcpStream::connect(store)?;
+    // A store may reject a request without reading its body, which fails this write.
+    let _ = store.write_all(request);
+    store.peek(&mut [0])?;
+    Ok(store)
+}
+
+/// Passes a response on as it arrives. The end of the connection does not mark its end, because
+/// SeaweedFS sometimes leaves one open despite `connection: close`.
+fn relay(mut store: TcpStream, mut client: TcpStream) -> io::Result<()> {
+    client.set_nodelay(true)?;
+    io::copy(&mut store, &mut client).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use dayfly_test_support::poll::TIMEOUT;
+
+    use super::*;
+
+    #[test]
+    fn response_arrives_although_the_store_keeps_the_connection_open() -> Result<()> {
+        const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nhead";
+        let store = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let proxy = S3FaultProxy::start(&store.local_addr()?.to_string())?;
+        let mut client = TcpStream::connect(proxy.endpoint.trim_start_matches("http://"))?;
+        client.write_all(b"GET /state/head HTTP/1.1\r\n\r\n")?;
+        let (mut open, _) = store.accept()?;
+        read_request(&open)?;
+        open.write_all(RESPONSE)?;
+
+        let mut received = [0; RESPONSE.len()];
+        client.set_read_timeout(Some(TIMEOUT))?;
+        client.read_exact(&mut received)?;
+        assert_eq!(received, RESPONSE);
+        Ok(())
     }
 }

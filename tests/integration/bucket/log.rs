@@ -25,14 +25,3 @@ fn read(url: &str, path: &str) -> Result<TestResponse> {
 fn read_fresh(url: &str, path: &str) -> Result<TestResponse> {
     RawHttpClient::new(url)?.send("GET", path, &[("dayfly-fresh".to_owned(), b"true".to_vec())], b"")
 }
-
-/// Repeats a read that gets 503, as the clients do. A busy machine can stall the store for seconds.
-fn read_fresh_with_retries(url: &str, path: &str) -> Result<TestResponse> {
-    for _ in 0..2 {
-        let response = read_fresh(url, path)?;
-        if response.status != 503 {
-            return Ok(response);
-        }
-    }
-    read_fresh(url, path)
-}

@@ -12,7 +12,7 @@ use dayfly_tests::program::UpProcess;
 use dayfly_tests::sample;
 use serde_json::{Value, json};
 
-use super::{dayfly, read, read_fresh_with_retries};
+use super::{dayfly, read, read_fresh};
 use crate::bucket::{VISITS, expect, expect_startup_failure, increment_times};
 
 #[test]
@@ -94,7 +94,7 @@ fn full_store_opens_whole_and_accepts_deletions() -> Result<()> {
         expect(&read(&other.url, &path(number))?, 200, "xxx")?;
         expect(&RawHttpClient::new(&other.url)?.send("DELETE", &path(number), &[], b"")?, 204, "")?;
     }
-    expect(&read_fresh_with_retries(&node.url, &path(0))?, 404, "")?;
+    expect(&read_fresh(&node.url, &path(0))?, 404, "")?;
     expect(&RawHttpClient::new(&node.url)?.post(&path(0), body.as_bytes())?, 200, "")
 }
 
