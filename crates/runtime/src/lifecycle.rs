@@ -20,7 +20,7 @@ impl HostRuntime {
     /// The inbox exists by now if the broker is reachable, so no write is missed: earlier ones are
     /// stored, and later ones arrive there.
     pub(crate) fn begin_loading(&mut self, servers: Option<u32>) {
-        self.lifecycle.phase = RuntimePhase::Loading;
+        (self.lifecycle.phase, self.lifecycle.load_began) = (RuntimePhase::Loading, steady());
         if self.link.bucket().is_some() {
             // Connecting has loaded the database.
             return;

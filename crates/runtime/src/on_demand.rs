@@ -6,7 +6,7 @@ use dayfly_common::http::HostError;
 use dayfly_common::settings::table;
 use dayfly_common::short::has_urgent_work;
 
-use crate::clock::{now, steady};
+use crate::clock::{now, steady, steady_ms};
 use crate::replica::shared_store;
 use crate::runtime::{HostRuntime, PendingOperation, new_driver};
 use crate::state::lifecycle::RuntimePhase;
@@ -19,6 +19,8 @@ const WORK_MAX: Duration = Duration::from_secs(30);
 const WORK_CHECK: Duration = Duration::from_millis(50);
 /// How often a bootstrapping replica checks that a peer can still serve it.
 const RECOUNT_EVERY: Duration = Duration::from_millis(200);
+/// After a longer load, the state of the connection is no longer known.
+const QUICK_LOAD_MAX: Duration = Duration::from_millis(250);
 
 impl HostRuntime {
     /// Abandons a start before the replica exists. The next request tries again.
@@ -30,6 +32,23 @@ impl HostRuntime {
         while let Some((&id, _)) = self.requests.open.first_key_value() {
             self.respond(id, HostError::no_replica(reason));
         }
+    }
+
+    /// Makes the first writes wait for a probe or a connection attempt if the load was slow. A load
+    /// blocks the instance, which can then have missed the end of its connection.
+    pub(crate) fn recheck_link_after_load(&mut self) {
+        let was_slow = steady() > self.lifecycle.load_began + QUICK_LOAD_MAX;
+        if let Some(link) = self.link.remote().filter(|_| was_slow && self.settings.is_on_demand()) {
+            link.probe(steady_ms());
+            self.requests.awaits_reconnect |= !self.driver.is_linked();
+        }
+    }
+
+    /// Returns whether writes wait to learn if there is a connection. One that is applied without
+    /// a connection fails as unconfirmed, however soon the next one opens.
+    pub(crate) fn is_link_in_doubt(&mut self) -> bool {
+        let is_probing = self.link.remote().is_some_and(|link| link.is_probing());
+        self.requests.awaits_reconnect || (is_probing && self.settings.is_on_demand())
     }
 
     /// Counts the peers that can serve the bootstrap again, since Spin drops them without notice.

@@ -95,7 +95,7 @@ impl HostRuntime {
         if self.storage.is_shared && self.requests.postponed.is_empty() && self.requests.has_new_write() {
             self.storage.siblings.turns.begin_collecting(steady());
         }
-        let must_wait = self.requests.awaits_reconnect || self.storage.siblings.turns.collects_until.is_some();
+        let must_wait = self.is_link_in_doubt() || self.storage.siblings.turns.collects_until.is_some();
         let holds_writes = must_wait && self.driver.is_awake() && !self.driver.is_draining();
         if !self.is_between_invocations() && !self.lifecycle.is_leaving && !holds_writes {
             self.requests.arrived.extend(std::mem::take(&mut self.requests.postponed));
@@ -152,6 +152,7 @@ impl HostRuntime {
         // Requeued requests pass through the driver, which then sends their write batch.
         let is_over = |at: &mut Duration| self.driver.is_complete() || *at <= steady();
         if !self.storage.compaction.is_overdue && self.requests.bootstrap_deadline.take_if(is_over).is_some() {
+            self.recheck_link_after_load();
             self.requests.arrived.extend(self.requests.bootstrapping.drain(..));
         }
         if self.requests.retry_at.take_if(|at| *at <= steady()).is_some() {

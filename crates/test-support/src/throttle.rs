@@ -3,6 +3,7 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -27,8 +28,8 @@ pub fn throttle_on(listener: TcpListener, to: SocketAddr, bytes_per_second: u64)
         for client in listener.incoming().map_while(Result::ok) {
             let Ok(server) = TcpStream::connect(to) else { continue };
             let (Ok(client_read), Ok(server_read)) = (client.try_clone(), server.try_clone()) else { continue };
-            thread::spawn(move || forward(client_read, server, u64::MAX));
-            thread::spawn(move || forward(server_read, client, bytes_per_second));
+            thread::spawn(move || forward(client_read, server, u64::MAX, &AtomicBool::new(false)));
+            thread::spawn(move || forward(server_read, client, bytes_per_second, &AtomicBool::new(false)));
         }
     });
 }
@@ -46,6 +47,8 @@ struct OutageProxyState {
     is_cut: bool,
     /// The client and server sockets of all proxied connections.
     open: Vec<TcpStream>,
+    /// Shared by the connections that were opened since the last [`OutageProxy::silence`].
+    is_silent: Arc<AtomicBool>,
 }
 
 impl OutageProxy {
@@ -70,8 +73,10 @@ impl OutageProxy {
                 // Nagle's algorithm would add delays that a direct connection does not have.
                 let _ = client.set_nodelay(true).and(server.set_nodelay(true));
                 state.open.extend([client.try_clone(), server.try_clone()].into_iter().flatten());
-                thread::spawn(move || forward(client_read, server, u64::MAX));
-                thread::spawn(move || forward(server_read, client, u64::MAX));
+                for (from, to) in [(client_read, server), (server_read, client)] {
+                    let is_silent = Arc::clone(&state.is_silent);
+                    thread::spawn(move || forward(from, to, u64::MAX, &is_silent));
+                }
             }
         });
         Ok(proxy)
@@ -92,6 +97,12 @@ impl OutageProxy {
         }
     }
 
+    /// Discards all further data of the open connections, without closing them. New ones work.
+    pub fn silence(&self) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::take(&mut state.is_silent).store(true, Ordering::Relaxed);
+    }
+
     /// Ends the outage, so that new connections are forwarded again.
     pub fn restore(&self) {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).is_cut = false;
@@ -99,11 +110,11 @@ impl OutageProxy {
 }
 
 /// Copies data at a limited rate until either socket closes, then shuts down both.
-fn forward(mut from: TcpStream, mut to: TcpStream, bytes_per_second: u64) {
+fn forward(mut from: TcpStream, mut to: TcpStream, bytes_per_second: u64, is_silent: &AtomicBool) {
     let mut piece = vec![0; PIECE_BYTES];
     let (began, mut passed) = (Instant::now(), 0_u64);
     while let Ok(count @ 1..) = from.read(&mut piece) {
-        if to.write_all(&piece[..count]).is_err() {
+        if !is_silent.load(Ordering::Relaxed) && to.write_all(&piece[..count]).is_err() {
             break;
         }
         passed += count as u64;

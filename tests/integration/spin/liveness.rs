@@ -4,6 +4,7 @@
 use std::io::Write;
 use std::net::TcpStream;
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use dayfly_test_support::poll::await_that;
@@ -90,6 +91,25 @@ fn connection_that_drops_during_the_start_is_replaced() -> Result<()> {
         let response = read.join().expect("reading does not panic")?;
         ensure!(matches!(response.status, 200 | 503), "{response:?}");
         await_that("a write is confirmed", || Ok(add(&application, "x")?.status == 200))
+    })
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
+fn first_write_is_confirmed_although_the_connection_died_during_the_load() -> Result<()> {
+    let (cluster, state, proxy) = (fresh_cluster("spin"), SpinStateDirectory::new()?, super::broker_proxy()?);
+    let broker = super::proxy_variables(&proxy)?;
+    let mut variables = vec![("cluster", &*cluster)];
+    variables.extend(broker.iter().map(|(name, value)| (*name, &**value)));
+    let application = SpinApplication::start_with(SpinRuntime::Emulator, &state, &variables, &[])?;
+    application.stall_store(true)?;
+    thread::scope(|scope| {
+        let write = scope.spawn(|| add(&application, "x"));
+        await_that("the instance has connected", || Ok(application.stats()?["outbound"]["connections"] != 0))?;
+        thread::sleep(Duration::from_secs(1));
+        proxy.silence();
+        application.stall_store(false)?;
+        write.join().expect("writing does not panic")?.value().map(drop)
     })
 }
 

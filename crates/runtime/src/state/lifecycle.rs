@@ -48,6 +48,8 @@ pub struct LifecycleProgress {
     pub recount_at: Option<Duration>,
     /// When the start began.
     pub began: Duration,
+    /// When the first connection attempt ended, and the load began.
+    pub load_began: Duration,
     /// How long the replica took to start and bootstrap, once it has.
     pub bootstrap_time: Option<Duration>,
     /// When a replica that runs on demand is to leave, and when it leaves despite unfinished work.
