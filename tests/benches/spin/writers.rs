@@ -21,6 +21,8 @@ const WRITERS: usize = 32;
 const DROPS: u32 = 5;
 /// An error counts as caused by a drop if its request was open within this time after one.
 const DROP_EFFECT: Duration = Duration::from_secs(1);
+/// Slower writes are listed.
+const SLOW: Duration = Duration::from_secs(5);
 
 /// A benchmark case: its name, and its flags for the real Spin.
 pub struct WritersCase {
@@ -118,6 +120,10 @@ fn summarise(
     let errors_at_drops = errors.iter().copied().filter(is_at_drop).count();
     for write in errors.iter().filter(|write| !is_at_drop(write)) {
         eprintln!("not at a drop, after {:?}: {}", write.took, write.error.as_deref().unwrap_or_default());
+    }
+    for write in writes.iter().filter(|write| write.took > SLOW) {
+        let after_drop = drops.iter().rev().find_map(|at| write.began.checked_duration_since(*at));
+        eprintln!("{:?} at {:?}, {after_drop:?} after a drop: {:?}", write.took, write.replica, write.error);
     }
     WritersResults {
         name: case.name,
