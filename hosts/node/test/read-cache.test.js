@@ -19,11 +19,12 @@ function stopClock(t) {
   return clock;
 }
 
-/** Counts the calls of a method of all hosts. */
+/** Counts the calls of a method of all hosts, and keeps the host of the latest. */
 function countCalls(t, /** @type {string} */ name) {
   const [counter, method] = [{ calls: 0 }, Host.prototype[name]];
   Host.prototype[name] = function (...all) {
     counter.calls++;
+    counter.host = this;
     return method.apply(this, all);
   };
   t.after(() => (Host.prototype[name] = method));
@@ -59,10 +60,9 @@ test("a cached read equals an uncached one after any writes, expiry or mutation"
   const cluster = newCluster();
   const [db, peer] = [await open(t, cluster), await open(t, cluster)];
   await Promise.all([db.ready(), peer.ready()]);
-  const [clock, reads, waits] = [stopClock(t), countCalls(t, "readNow"), countCalls(t, "request")];
-  // Otherwise a read could yield to the event loop, and a write arrive within a pair of reads.
-  performance.now = () => 0;
-  t.after(() => delete performance.now);
+  const [clock, reads] = [stopClock(t), countCalls(t, "readNow")];
+  await db.gcounter("other").get({});
+  const { host } = reads;
   let [hits, total] = [0, 0];
   for (let seed = 0; seed < 10; seed++) {
     const pick = picker(seed);
@@ -81,13 +81,13 @@ test("a cached read equals an uncached one after any writes, expiry or mutation"
       await pick(steps)();
       for (const handle of TYPES.flatMap((type) => KEYS.map((key) => db[type](key)))) {
         // The cached read comes first, because the other would make the replica notice the time.
-        const [before, waitsBefore] = [reads.calls, waits.calls];
+        const [before, version] = [reads.calls, host.version];
         const first = handle.get();
         const isHit = reads.calls === before;
         total++;
         const [cached, uncached] = await Promise.all([first, handle.get({})]);
-        // A read that had to wait for the replica is of a later state than the other.
-        if (waits.calls > waitsBefore) continue;
+        // If a read has waited or yielded, a write may have arrived between the two.
+        if (host.version !== version) continue;
         hits += Number(isHit);
         assert.deepEqual(cached, uncached, `seed ${seed}, step ${step}, ${handle.type} ${handle.key}`);
         mutate(cached);
