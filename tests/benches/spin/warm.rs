@@ -1,9 +1,8 @@
-//! Measures sequential requests to an instance that is already running.
+//! Measures sequential requests to an instance that is already running, over one connection.
 
 use anyhow::{Context, Result, ensure};
 use dayfly_tests::application::{SpinApplication, SpinRuntime};
 use serde::Serialize;
-use serde_json::json;
 
 use crate::{ResponseTimes, runtime, start_application, timed};
 
@@ -43,13 +42,14 @@ pub fn measure(confirm: &WarmCase, times: usize) -> Result<WarmResults> {
     let (application, _state) = start_application("warm", &[("confirm", confirm.value)])?;
     ensure!(application.status()?.complete);
     let (mut reads, mut writes) = (Vec::new(), Vec::new());
+    let mut client = application.client()?;
     for _ in 0..times {
-        let (time, response) = timed(|| application.post("/v1/data/gcounter/k", &json!({ "increment": 1 })))?;
+        let (time, response) = timed(|| client.post("/v1/data/gcounter/k", br#"{"increment":1}"#))?;
         ensure!(response.status == 200, "{response:?}");
         writes.push(time);
     }
     for _ in 0..times {
-        let (time, response) = timed(|| application.get("/v1/data/gcounter/k"))?;
+        let (time, response) = timed(|| client.get("/v1/data/gcounter/k"))?;
         ensure!(response.status == 200, "{response:?}");
         reads.push(time);
     }

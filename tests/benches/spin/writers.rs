@@ -1,5 +1,5 @@
 //! Measures writers that overwrite random keys of a large database, while the connections to the
-//! broker drop.
+//! broker drop. Each writer keeps its connection to Spin alive, as the clients do.
 
 use std::collections::BTreeSet;
 use std::net::ToSocketAddrs;
@@ -83,10 +83,11 @@ pub fn measure(case: &WritersCase, length: Duration) -> Result<[WritersResults; 
 
 fn write_for(application: &SpinApplication, writer: usize, length: Duration) -> Result<Vec<Write>> {
     let (until, mut writes) = (Instant::now() + length, Vec::new());
+    let mut client = application.client()?;
     while Instant::now() < until {
         let path = format!("/v1/data/lwwregister/{}", key_name((writes.len() * WRITERS + writer) * 997 % KEYS));
         let began = Instant::now();
-        let (took, response) = timed(|| application.post(&path, &json!({ "set": writes.len() })))?;
+        let (took, response) = timed(|| client.post(&path, json!({ "set": writes.len() }).to_string().as_bytes()))?;
         let replica = response.header("dayfly-replica").map(str::to_owned);
         let error = (response.status != 200).then(|| String::from_utf8_lossy(&response.body).into_owned());
         writes.push(Write { began, took, error, replica });

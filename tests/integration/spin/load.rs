@@ -40,6 +40,23 @@ fn no_request_hangs_and_no_write_is_lost_while_connections_drop() -> Result<()> 
     })
 }
 
+/// The last chunk of a body without a length can wait 40 ms for a TCP acknowledgement.
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
+fn responses_state_their_length() -> Result<()> {
+    SpinRuntime::on_each(|runtime| {
+        let deployment = SpinDeployment::new(runtime)?;
+        let application = SpinApplication::start(runtime, &deployment.cluster, &deployment.state, &[])?;
+        let mut client = application.client()?;
+        for response in [client.post(TOTAL, br#"{"increment":1}"#)?, client.get(TOTAL)?, client.get("/unknown")?] {
+            ensure!(response.header("content-length") == Some(&response.body.len().to_string()), "{response:?}");
+        }
+        let head = client.send("HEAD", TOTAL, &[], b"")?;
+        ensure!(head.status == 200 && head.header("content-length") != Some("0"), "{head:?}");
+        Ok(())
+    })
+}
+
 fn run(runtime: SpinRuntime, writers: usize, length: Duration) -> Result<()> {
     let (deployment, proxy) = (SpinDeployment::new(runtime)?, broker_proxy()?);
     let (node, broker) = (deployment.node()?, proxy_variables(&proxy)?);

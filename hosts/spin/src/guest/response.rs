@@ -15,8 +15,17 @@ use spin_sdk::wasip3::http::types::{ErrorCode, Response};
 use super::instance::PendingResponse;
 
 /// Returns a response with its whole body.
+///
+/// Without a length, Spin would send the end of the body separately. Nagle's algorithm then holds
+/// it for about 40 ms on a connection that is kept alive.
 pub fn buffered(wit::Response { status, headers, body, .. }: wit::Response) -> Result<Response, ErrorCode> {
-    with_head(status, &headers, FullBody::new(Bytes::from(body)))?.into_response()
+    let length = body.len();
+    let mut response = with_head(status, &headers, FullBody::new(Bytes::from(body)))?;
+    // The response to a HEAD request has no body here, and must not claim a length of 0.
+    if length > 0 {
+        response.headers_mut().insert("content-length", length.into());
+    }
+    response.into_response()
 }
 
 /// Returns a response whose body continues with the text that the runtime sends for `pending`.
