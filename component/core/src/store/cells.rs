@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::ops::{Index, IndexMut};
 use std::rc::Rc;
 
+use crate::structures::blocks::lockstep::LANES;
 use crate::structures::blocks::{BlockPosition, Blocks};
 use crate::structures::bytes::compare;
 use crate::structures::pages::Pages;
@@ -91,6 +92,24 @@ pub fn name_bytes(name: &str) -> usize {
     name.len() + ALLOCATION_BYTES
 }
 
+/// A cell's name and a copy of its first byte. Reading that byte brings the name into the cache.
+#[derive(Clone, Copy)]
+struct TouchedName<'a> {
+    first: u8,
+    bytes: &'a [u8],
+}
+
+impl<'a> TouchedName<'a> {
+    fn of(cell: &'a Cell) -> Self {
+        let bytes = cell.name.as_bytes();
+        Self { first: bytes.first().copied().unwrap_or_default(), bytes }
+    }
+
+    fn is_at_most(self, other: Self) -> bool {
+        self.first.cmp(&other.first).then_with(|| compare(self.bytes, other.bytes)).is_le()
+    }
+}
+
 /// A slab of cells. A removed cell stays readable until its number is reused.
 pub(super) struct CellTable {
     states: Pages<CellState>,
@@ -122,6 +141,24 @@ impl CellTable {
 
     pub fn find(&self, cell: &Cell) -> Option<u32> {
         self.sorted.get(self.search(cell).ok()?)
+    }
+
+    /// Returns whether the last search ended so close to `cell` that finding it is cheap.
+    pub fn is_near_last_search(&self, cell: &Cell) -> bool {
+        self.sorted.search_beside(self.hint_for(cell).get(), |number| self.compare(*number, cell)).is_some()
+    }
+
+    /// Returns where the names of these cells lie, for [`Self::resume_at`]. In a large table, that
+    /// is much faster than one search after another.
+    pub fn locate(&self, cells: &[Cell; LANES]) -> [BlockPosition; LANES] {
+        let read_name = |number| TouchedName::of(&self[number].cell);
+        let targets = cells.each_ref().map(TouchedName::of);
+        self.sorted.search_in_lockstep(read_name, |name, lane| name.is_at_most(targets[lane]))
+    }
+
+    /// Makes the next search for `cell` begin at `place`, which may be stale.
+    pub fn resume_at(&self, cell: &Cell, place: BlockPosition) {
+        self.hint_for(cell).set(place);
     }
 
     /// Iterates over the numbers of all cells, in order.
@@ -179,12 +216,16 @@ impl CellTable {
     }
 
     fn search(&self, cell: &Cell) -> Result<BlockPosition, BlockPosition> {
-        let order = |number: &u32| -> Ordering {
-            let other = &self[*number].cell;
-            compare(other.name.as_bytes(), cell.name.as_bytes())
-                .then_with(|| other.within_key().cmp(&cell.within_key()))
-        };
-        self.sorted.search_from(&self.hints[usize::from(cell.name.starts_with('\0'))], order)
+        self.sorted.search_from(self.hint_for(cell), |number| self.compare(*number, cell))
+    }
+
+    fn compare(&self, number: u32, cell: &Cell) -> Ordering {
+        let other = &self[number].cell;
+        compare(other.name.as_bytes(), cell.name.as_bytes()).then_with(|| other.within_key().cmp(&cell.within_key()))
+    }
+
+    fn hint_for(&self, cell: &Cell) -> &std::cell::Cell<BlockPosition> {
+        &self.hints[usize::from(cell.name.starts_with('\0'))]
     }
 
     /// Asserts the order of the index and the size estimate.

@@ -124,7 +124,10 @@ impl Store {
         let mut cells = KnownCells::of(&chunk.cells);
         // Look up all writers before the loop, so that the CPU can overlap the memory accesses.
         let known: Vec<_> = self.writers.search_all(chunk.parts.iter().map(|part| part.writer)).collect();
-        for (part, known) in chunk.parts.iter().zip(known) {
+        // Remove overwritten values last, or their cells would be removed and then added again.
+        let is_removal = |(part, known): &(&ChunkPart, Result<_, _>)| part.entries.is_empty() && known.is_ok();
+        let parts = chunk.parts.iter().zip(known.iter().copied());
+        for (part, known) in parts.clone().filter(|it| !is_removal(it)).chain(parts.filter(is_removal)) {
             if self.ignores(part) {
                 continue;
             }
@@ -288,6 +291,36 @@ mod tests {
             joined(&[count("k", &[1], 5), count("k", &[1, 2], 6), count("k", &[2, 3], 9), count("k", &[2, 3], 9)]);
         assert_eq!((total(&store, "k"), store.entry_count()), (9, 1));
         assert!(store.gaps().is_empty());
+    }
+
+    /// Builds one writer's part with an entry in each of `cells`.
+    fn part_with_cells(writer: u128, cells: std::ops::Range<u32>) -> ChunkPart {
+        let context = Intervals::span(1, cells.len() as u64);
+        let entries = cells.zip(1..).map(|(cell, seq)| ChunkEntry { seq, cell, payload: [1][..].into() }).collect();
+        ChunkPart { writer: WriterId(writer), context, entries }
+    }
+
+    #[test]
+    fn large_chunks_with_scattered_keys_find_their_cells() {
+        const KEYS: u32 = 9_001;
+        let chunk = |writer, stride: u32| Chunk {
+            cells: (0..KEYS).map(|number| cell(&(number * stride % KEYS).to_string())).collect(),
+            parts: vec![part_with_cells(writer, 0..KEYS)],
+        };
+        let store = joined(&[chunk(1, 997), chunk(2, 4_001), chunk(3, 1)]);
+        assert!((0..KEYS).all(|number| total(&store, &number.to_string()) == 3));
+    }
+
+    #[test]
+    fn overwrite_keeps_its_cell_whichever_writer_sorts_first() {
+        for (old, new) in [(1, 2), (2, 1)] {
+            let removal = ChunkPart { entries: ChunkEntries::new(), ..part_with_cells(old, 0..1) };
+            let mut parts = vec![removal, part_with_cells(new, 0..1)];
+            parts.sort_by_key(|part| part.writer);
+            let first = Chunk { cells: vec![cell("k")], parts: vec![part_with_cells(old, 0..1)] };
+            let store = joined(&[first, Chunk { cells: vec![cell("k")], parts }]);
+            assert_eq!((store.entry_count(), store.cells_removed), (1, 0));
+        }
     }
 
     #[test]

@@ -1,7 +1,13 @@
 //! Maps the cell numbers used in an incoming delta to cell indices in the store.
 
 use crate::store::Store;
+use crate::store::cells::CellTable;
+use crate::structures::blocks::BlockPosition;
+use crate::structures::blocks::lockstep::LANES;
 use crate::values::cell::{Cell, DataType};
+
+/// A smaller table fits the CPU's cache, where searching in lockstep gains nothing.
+const LOCKSTEP_CELLS_MIN: usize = 4_096;
 
 /// Caches the store index of each cell of a delta, so that a join looks up each cell only once.
 pub(super) struct KnownCells<'a> {
@@ -10,11 +16,20 @@ pub(super) struct KnownCells<'a> {
     /// indices are reused.
     indices: Vec<Option<u32>>,
     cells_removed: u64,
+    /// The latest search in lockstep.
+    located: Option<LocatedCells>,
+}
+
+/// Where consecutive cells of a delta lie in the store's index.
+struct LocatedCells {
+    /// The number of the first cell in the delta.
+    first: usize,
+    places: [BlockPosition; LANES],
 }
 
 impl<'a> KnownCells<'a> {
     pub fn of(cells: &'a [Cell]) -> Self {
-        Self { cells, indices: vec![None; cells.len()], cells_removed: 0 }
+        Self { cells, indices: vec![None; cells.len()], cells_removed: 0, located: None }
     }
 
     pub fn get(&self, cell: u32) -> &'a Cell {
@@ -33,11 +48,29 @@ impl<'a> KnownCells<'a> {
             self.cells_removed = store.cells_removed;
             self.indices.fill(None);
         }
-        let index = &mut self.indices[cell as usize];
-        if index.is_none() {
-            *index = store.find(&self.cells[cell as usize]).map(|found| found.0);
+        let cell = cell as usize;
+        if self.indices[cell].is_none() {
+            if self.cells.len() >= LANES && store.cells.number_end() >= LOCKSTEP_CELLS_MIN {
+                self.prepare_search(&store.cells, cell);
+            }
+            self.indices[cell] = store.cells.find(&self.cells[cell]);
         }
-        *index
+        self.indices[cell]
+    }
+
+    /// Speeds up the search for a cell. A delta numbers its cells in the order of their first use,
+    /// so the following ones are located along with it.
+    fn prepare_search(&mut self, table: &CellTable, cell: usize) {
+        let is_new = self.located.as_ref().is_none_or(|located| cell >= located.first + LANES);
+        if is_new
+            && let Some(next) = self.cells[cell..].first_chunk()
+            && !table.is_near_last_search(&self.cells[cell])
+        {
+            self.located = Some(LocatedCells { first: cell, places: table.locate(next) });
+        }
+        if let Some(place) = self.located.as_ref().and_then(|it| it.places.get(cell.checked_sub(it.first)?)) {
+            table.resume_at(&self.cells[cell], *place);
+        }
     }
 
     /// Returns the store index of the delta's cell number `cell`, adding the cell to the store if

@@ -139,7 +139,10 @@ impl Writer {
             return self.live_within(low, high).map(|live| (live.seq(), live.seq())).collect();
         };
         let mut intervals = Intervals::default();
-        full.live.slices().for_each(|entries| insert_runs(entries, low, high, &mut intervals));
+        let slices = full.live.slices_from(full.place(low));
+        for entries in slices.take_while(|entries| entries.first().is_some_and(|first| first.seq() <= high)) {
+            insert_runs(entries, low, high, &mut intervals);
+        }
         intervals
     }
 

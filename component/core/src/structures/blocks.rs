@@ -14,6 +14,8 @@
 //! by a quarter at a time, and shrink when their capacity exceeds both twice their length and 8.
 //! Adjacent blocks that together fit into half a block are merged.
 
+pub mod lockstep;
+
 use std::cell::Cell;
 use std::cmp::Ordering;
 use std::fmt;
@@ -181,7 +183,7 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
 
     /// Works like `search`, but returns `None` unless the result lies within a few elements of
     /// `hint`, which may be a stale position.
-    fn search_beside(
+    pub fn search_beside(
         &self,
         hint: BlockPosition,
         mut order: impl FnMut(&T) -> Ordering,
@@ -350,7 +352,12 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
 
     /// Iterates over all elements in order, as one slice per block.
     pub fn slices(&self) -> impl Iterator<Item = &[T]> + '_ {
-        (0..self.block_count()).map(|number| self.block(number))
+        self.slices_from(self.start())
+    }
+
+    /// Works like `slices`, but begins with the whole block that contains `at`.
+    pub fn slices_from(&self, at: BlockPosition) -> impl Iterator<Item = &[T]> + '_ {
+        (at.block()..self.block_count()).map(|number| self.block(number))
     }
 
     /// Returns a double-ended iterator over the elements in `from..to`, which is empty if `from` is
