@@ -181,6 +181,8 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
             let mut keys = self.values.keys().await?;
             keys.retain(|key| !matches!(self.keys.kind(key), None | Some(KeyKind::Lock { .. })) && is_wanted(key));
             keys.retain(|key| !self.has_read(key) && !read.contains_key(key) && !loaded.broken.contains(key));
+            // A pass runs from the greatest dot down, but joining is fastest in ascending order.
+            keys.sort_by(|one, other| self.keys.kind(one).cmp(&self.keys.kind(other)));
             for keys in keys.chunks(BATCH_MAX) {
                 for (key, value) in keys.iter().zip(join_all(keys.iter().map(|key| self.values.get(key))).await?) {
                     // A listed key that is now missing was compacted. Its replacement was stored
@@ -208,10 +210,13 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
             loaded.writes.push(value);
             return Some(KnownValue { bytes, ..KnownValue::default() });
         }
-        let Some(parts) = bundle::decode(&value) else {
+        let Some(mut parts) = bundle::decode(&value) else {
             loaded.broken.push(key.to_owned());
             return None;
         };
+        if let KeyKind::Step { .. } = kind {
+            parts.reverse();
+        }
         let (known, chunks) = match kind {
             KeyKind::Delta => (KnownValue::of_delta(&parts), &mut loaded.deltas),
             _ => (KnownValue::of_checkpoint(&parts), &mut loaded.parts),

@@ -5,13 +5,15 @@ const SEPARATORS: [char; 2] = [':', '/'];
 const DELTA_SUFFIX: &str = "-delta";
 /// Ends the stamp of a delta from a replica that had finished bootstrapping.
 pub(super) const COMPLETE_MARK: &str = "-complete";
+/// Ends the key of a merged delta, after its size.
+const MERGED_SUFFIX: &str = "-bytes-delta";
 /// Separates a pass's id from the cursor at which its next step begins.
 const STEP_MARK: &str = "-pass-";
 /// Stands for the cursor after the last step.
 const END: &str = "end";
 
-/// What a key holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What a key holds. The steps of a pass sort from its last to its first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum KeyKind<'a> {
     /// A frame of writes, which older versions stored instead of a delta.
     Write,
@@ -49,6 +51,11 @@ impl StoreKeys {
 
     pub(super) fn delta(&self, stamp: &str) -> String {
         self.checkpoint(stamp) + DELTA_SUFFIX
+    }
+
+    /// The key states the size, because a listing does not.
+    pub(super) fn merged_delta(&self, stamp: &str, bytes: usize) -> String {
+        self.checkpoint(&format!("{stamp}-{bytes}{MERGED_SUFFIX}"))
     }
 
     /// The step's own `stamp` keeps two instances that take the same step from sharing a key.
@@ -92,6 +99,11 @@ pub(super) fn stamp(key: &str) -> &str {
     key.rsplit([':', '_']).next().unwrap_or_default()
 }
 
+/// Returns the size of a merged delta, or `None` for any other key.
+pub(super) fn merged_bytes(key: &str) -> Option<usize> {
+    key.strip_suffix(MERGED_SUFFIX)?.rsplit('-').next()?.parse().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -100,11 +112,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_round_trip(stamp in "[0-9a-f]{16}-[0-9a-f]{1,4}", next in prop::option::of("[0-9a-f]{32}-[0-9a-f]{16}"), at_ms: u64) {
+        fn keys_round_trip(stamp in "[0-9a-f]{16}-[0-9a-f]{1,4}", next in prop::option::of("[0-9a-f]{32}-[0-9a-f]{16}"), at_ms: u64, bytes: usize) {
             let (keys, pass, next) = (StoreKeys::new("c"), &*stamp, next.as_deref());
             for (key, kind) in [
                 (keys.checkpoint(&stamp), KeyKind::Checkpoint),
                 (keys.delta(&stamp), KeyKind::Delta),
+                (keys.merged_delta(&stamp, bytes), KeyKind::Delta),
                 (keys.step(pass, next, &stamp), KeyKind::Step { pass, next }),
                 (keys.plan(pass), KeyKind::Plan { pass }),
                 (keys.lock(at_ms, &stamp), KeyKind::Lock { at_ms }),
@@ -112,6 +125,8 @@ mod tests {
                 prop_assert_eq!(keys.kind(&key), Some(kind));
                 prop_assert_eq!(StoreKeys::new("cc").kind(&key), None);
             }
+            prop_assert_eq!(merged_bytes(&keys.merged_delta(&stamp, bytes)), Some(bytes));
+            prop_assert_eq!(merged_bytes(&keys.delta(&stamp)), None);
         }
 
         #[test]

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::keys::KeyKind;
+use super::keys::{KeyKind, merged_bytes};
 use super::{BUNDLE_BYTES_MAX, BundlePart, KeyValueBackend, KeyValueCheckpoints, KnownValue, WRITES_MAX, bundle};
 
 /// A lock is ignored after this long, since its instance may have been dropped.
@@ -222,15 +222,23 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     /// Returns whether the deltas of siblings may make a pass due. Otherwise each running instance
     /// would add its own share of outdated data, all of which a new one must load.
     fn may_be_due_with_unread(&self, listed: &BTreeSet<String>) -> bool {
-        let unread = || listed.iter().filter(|key| !self.has_read(key)).filter_map(|key| self.keys.kind(key));
-        let (known, count) = (self.known.borrow(), unread().filter(|kind| *kind == KeyKind::Delta).count());
-        // A listing has no sizes, so assume those of the known deltas.
-        let sizes: Vec<usize> = known.values().filter(|it| it.writers.is_none()).map(|it| it.bytes).collect();
-        let unread_bytes = (sizes.iter().sum::<usize>() / sizes.len().max(1)).saturating_mul(count);
-        let waste = unread_bytes.saturating_add(self.known_bytes() - self.known_base_bytes());
-        count >= WRITES_MAX
-            && waste > UNREAD_WASTE_MIN.max(self.base_bytes.get() / 2)
-            && !unread().any(|kind| matches!(kind, KeyKind::Plan { .. }))
+        let unread = || listed.iter().filter(|key| !self.has_read(key));
+        let deltas = Vec::from_iter(unread().filter(|key| self.keys.kind(key) == Some(KeyKind::Delta)));
+        let typical_bytes = self.mean_unmerged_bytes();
+        let sizes = deltas.iter().map(|key| merged_bytes(key).unwrap_or(typical_bytes));
+        let waste = sizes.fold(self.known_bytes() - self.known_base_bytes(), usize::saturating_add);
+        // Leave a pass to its instance, but not for ever: that instance may have been dropped.
+        let has_begun = unread().any(|key| matches!(self.keys.kind(key), Some(KeyKind::Plan { .. })));
+        let tolerated = UNREAD_WASTE_MIN.max(self.base_bytes.get() / 2) * if has_begun { 2 } else { 1 };
+        deltas.len() >= WRITES_MAX && waste > tolerated
+    }
+
+    /// Returns the mean size of the known deltas whose keys do not state it.
+    fn mean_unmerged_bytes(&self) -> usize {
+        let known = self.known.borrow();
+        let unmerged = known.iter().filter(|(key, _)| self.keys.kind(key) == Some(KeyKind::Delta));
+        let sizes = Vec::from_iter(unmerged.filter(|(key, _)| merged_bytes(key).is_none()).map(|(_, it)| it.bytes));
+        sizes.iter().sum::<usize>() / sizes.len().max(1)
     }
 
     fn known_plan(&self) -> Option<String> {
@@ -321,7 +329,7 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         let parts = vec![BundlePart { key: "merged-delta".to_owned(), chunk: source.merge(&chunks.concat())? }];
         let (known, mut bytes) = (KnownValue::of_delta(&parts), Vec::new());
         bundle::encode_whole(&mut bytes, parts);
-        let value = OutputValue { key: self.keys.delta(&self.fresh_stamp()), bytes, known };
+        let value = OutputValue { key: self.keys.merged_delta(&self.fresh_stamp(), bytes.len()), bytes, known };
         Ok(StepOutput { values: vec![value], replaced, ends_pass: false })
     }
 

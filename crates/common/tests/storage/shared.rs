@@ -239,22 +239,74 @@ fn reread_skips_the_values_whose_frames_have_arrived() {
     assert_eq!(Vec::from_iter(replica.dots.into_keys()), [(1, 3), (2, 1)]);
 }
 
+fn stored_bytes(store: &MockKeyValueStore) -> usize {
+    store.values.borrow().values().map(Vec::len).sum()
+}
+
+fn start_siblings(store: &MockKeyValueStore) -> Vec<(Checkpoints, ModelReplica)> {
+    (0..8).map(|number| block_on(start(store, &format!("i{number}"), 40_000)).unwrap()).collect()
+}
+
+/// Makes each instance remove 60 dots of the base, and take the steps that are due.
+fn write_round(instances: &mut [(Checkpoints, ModelReplica)], round: u32) {
+    for (checkpoints, replica) in instances {
+        let write: Dots = (1..=60).map(|seq| ((0, round * 60 + seq), false)).collect();
+        join(&mut replica.dots, &write);
+        let part = BundlePart { key: "00-delta".to_owned(), chunk: encode(&write) };
+        block_on(checkpoints.store_delta(vec![part], true)).unwrap();
+        while block_on(step(checkpoints, replica, 0)).unwrap() {}
+    }
+}
+
 #[test]
 fn outdated_data_does_not_grow_with_the_number_of_running_instances() {
     let store = working_store();
     store_base(&store, 40_000, 40_000);
-    let stored_bytes = || store.values.borrow().values().map(Vec::len).sum::<usize>();
-    let base_bytes = stored_bytes();
-    let start = |number| block_on(start(&store, &format!("i{number}"), 40_000)).unwrap();
-    let mut instances = Vec::from_iter((0..8).map(start));
+    let (base_bytes, mut instances) = (stored_bytes(&store), start_siblings(&store));
     for round in 0..300 {
-        for (checkpoints, replica) in &mut instances {
-            let write: Dots = (1..=60).map(|seq| ((0, round * 60 + seq), false)).collect();
-            join(&mut replica.dots, &write);
-            let part = BundlePart { key: "00-delta".to_owned(), chunk: encode(&write) };
-            block_on(checkpoints.store_delta(vec![part], true)).unwrap();
-            while block_on(step(checkpoints, replica, 0)).unwrap() {}
-        }
-        assert!(stored_bytes() < 5 * base_bytes / 2, "{} bytes for {base_bytes} in round {round}", stored_bytes());
+        write_round(&mut instances, round);
+        let bytes = stored_bytes(&store);
+        assert!(bytes < 5 * base_bytes / 2, "{bytes} bytes for {base_bytes} in round {round}");
     }
+}
+
+#[test]
+fn running_instances_finish_the_pass_of_a_dropped_one() {
+    let store = working_store();
+    store_base(&store, 40_000, 40_000);
+    let mut instances = start_siblings(&store);
+    let (dropped, mut replica) = block_on(start(&store, "dropped", 100)).unwrap();
+    dropped.replace_all();
+    block_on(step(&dropped, &mut replica, 0)).unwrap();
+    let plan = store.values.borrow().keys().find(|key| key.contains(":plan:")).cloned().unwrap();
+    (0..260).for_each(|round| write_round(&mut instances, round));
+    assert!(!store.values.borrow().contains_key(&plan), "the store has grown to {} bytes", stored_bytes(&store));
+}
+
+#[test]
+fn small_deltas_of_siblings_are_not_read_because_of_a_large_merged_one() {
+    let store = working_store();
+    store_base(&store, 100_000, 100_000);
+    let [(merger, mut replica), (sibling, _)] = ["m", "s"].map(|name| block_on(start(&store, name, 1)).unwrap());
+    for round in 0..32 {
+        let write: Dots = (1..=1_000).map(|seq| ((0, round * 1_000 + seq), false)).collect();
+        let part = BundlePart { key: "00-delta".to_owned(), chunk: encode(&write) };
+        block_on(merger.store_delta(vec![part], true)).unwrap();
+    }
+    assert!(block_on(step(&merger, &mut replica, 0)).unwrap());
+    for (writer, checkpoints, count) in [(1, &merger, 32), (2, &sibling, 200)] {
+        for seq in 1..=count {
+            block_on(checkpoints.store_delta(delta(&Dots::from([((writer, seq), true)])), true)).unwrap();
+        }
+    }
+    assert!(matches!(block_on(merger.begin_step(0)), Ok(StepStart::Locked(_))));
+}
+
+#[test]
+fn pass_is_loaded_in_ascending_order() {
+    let store = working_store();
+    store_base(&store, 1_000, 100);
+    let loaded = block_on(KeyValueCheckpoints::new(store, "c", "i").load()).unwrap();
+    let dots = Vec::from_iter(loaded.parts.iter().flat_map(|(_, chunk)| decode(chunk).into_keys()));
+    assert!(dots.len() == 1_000 && dots.is_sorted(), "{dots:?}");
 }
