@@ -189,19 +189,23 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         mut order: impl FnMut(&T) -> Ordering,
     ) -> Option<Result<BlockPosition, BlockPosition>> {
         const STEPS: usize = 4;
-        let number = hint.block().min(self.block_count() - 1);
-        let (block, at) = (self.block(number), |index| BlockPosition::new(number, index));
-        let (mut index, mut previous) = (hint.index().min(block.len().checked_sub(1)?), Ordering::Equal);
+        let mut number = hint.block().min(self.block_count() - 1);
+        let mut index = hint.index().min(self.block(number).len().checked_sub(1)?);
+        let (mut previous, mut after_less) = (Ordering::Equal, self.start());
         for _ in 0..STEPS {
+            let block = self.block(number);
             let current = order(&block[index]);
-            match (current, previous) {
-                (Ordering::Equal, _) => return Some(Ok(at(index))),
-                (Ordering::Less, Ordering::Greater) => return Some(Err(at(index + 1))),
-                (Ordering::Greater, Ordering::Less) => return Some(Err(at(index))),
-                (Ordering::Less, _) if index + 1 < block.len() => index += 1,
-                (Ordering::Less, _) => return (number + 1 == self.block_count()).then(|| Err(at(block.len()))),
-                (Ordering::Greater, _) if index > 0 => index -= 1,
-                (Ordering::Greater, _) => return (number == 0).then(|| Err(at(0))),
+            if current == Ordering::Less {
+                after_less = BlockPosition::new(number, index + 1);
+            }
+            match current {
+                Ordering::Equal => return Some(Ok(BlockPosition::new(number, index))),
+                _ if current == previous.reverse() => return Some(Err(after_less)),
+                Ordering::Less if index + 1 < block.len() => index += 1,
+                Ordering::Less if number + 1 < self.block_count() => (number, index) = (number + 1, 0),
+                Ordering::Greater if index > 0 => index -= 1,
+                Ordering::Greater if number > 0 => (number, index) = (number - 1, self.block(number - 1).len() - 1),
+                Ordering::Less | Ordering::Greater => return Some(Err(after_less)),
             }
             previous = current;
         }
@@ -722,6 +726,18 @@ mod tests {
 
     fn check_capacity(items: &Vec<u32>) {
         assert!(items.capacity() <= 2 * items.len().max(4), "{} of {}", items.len(), items.capacity());
+    }
+
+    #[test]
+    fn ascending_run_before_other_elements_is_always_found_beside_the_hint() {
+        let (mut blocks, mut hint) = (Small::new(), BlockPosition::default());
+        (1_000..1_100).for_each(|element| blocks.insert_at(blocks.end(), element));
+        for element in 0..100 {
+            let order = |other: &u32| other.cmp(&element);
+            assert_eq!(blocks.search_beside(hint, order), Some(blocks.search(order)), "{element}");
+            blocks.insert_at(blocks.search(order).unwrap_err(), element);
+            hint = blocks.search(order).unwrap();
+        }
     }
 
     /// Converts an element index into a position.
