@@ -119,7 +119,14 @@ impl Store {
         joined
     }
 
-    fn join_with(&mut self, chunk: &Chunk, mut removals: Option<&mut DotSet>) -> JoinStats {
+    fn join_with(&mut self, chunk: &Chunk, removals: Option<&mut DotSet>) -> JoinStats {
+        let mut joined = self.join_parts(chunk, removals);
+        joined.removed += self.drop_summed_totals();
+        self.sort_writers();
+        joined
+    }
+
+    fn join_parts(&mut self, chunk: &Chunk, mut removals: Option<&mut DotSet>) -> JoinStats {
         let mut joined = JoinStats::default();
         let mut cells = KnownCells::of(&chunk.cells);
         // Look up all writers before the loop, so that the CPU can overlap the memory accesses.
@@ -146,8 +153,6 @@ impl Store {
                 self.writers.remove_if_unused(part.writer);
             }
         }
-        joined.removed += self.drop_summed_totals();
-        self.sort_writers();
         joined
     }
 
