@@ -11,11 +11,11 @@ use super::{BlockPosition, Blocks};
 pub const LANES: usize = 16;
 
 impl<T: Copy, const B: usize> Blocks<T, B> {
-    /// Returns, for each of [`LANES`] targets, the position of the last element that is not greater,
-    /// or the start if there is none.
+    /// Returns, for each of [`LANES`] targets, the position of the last element that is not
+    /// greater, or the start if there is none.
     ///
-    /// `read_key` should touch all the memory that `is_at_most` needs. That gets a key and the number
-    /// of a target, and returns whether the key is at most the target.
+    /// `read_key` should touch all the memory that `is_at_most` needs. That gets a key and the
+    /// number of a target, and returns whether the key is at most the target.
     pub fn search_in_lockstep<K: Copy>(
         &self,
         read_key: impl Fn(T) -> K,
