@@ -17,7 +17,7 @@ use crate::credentials::{CredentialSource, RoleCredentials};
 use crate::replica::types::{self, Frame};
 use crate::settings::RuntimeSettings;
 
-/// How long the first request of an on-demand instance waits for the login and the queues.
+/// How long the first request of an on-demand instance waits for each step of the handshake.
 const ON_DEMAND_SETUP_MS: u64 = 2_000;
 
 pub enum ClusterLink {

@@ -40,8 +40,8 @@ pub struct LinkSettings {
     pub hints: Hints,
     /// Whether the socket has `TCP_NODELAY`. Otherwise acknowledgements wait for the next write.
     pub has_nodelay: bool,
-    /// The time limit from the broker's first response until the queues are declared, if the usual
-    /// 10 s for the whole connection attempt are too long.
+    /// How long a broker that has responded may then be silent until the queues are declared, if
+    /// the usual 10 s for the whole connection attempt are too long.
     pub setup_ms: Option<u64>,
 }
 
@@ -78,7 +78,7 @@ enum SessionLinkState {
     Down,
     Connecting {
         since_ms: u64,
-        /// When the broker first responded.
+        /// When the broker last responded.
         heard_ms: Option<u64>,
     },
     /// Reusing a suspended session. If that fails, a new one is opened without reporting an error.
@@ -146,7 +146,7 @@ impl SessionLink {
         let Some(session) = &mut self.session else { return };
         for event in events {
             if let State::Connecting { heard_ms, .. } = &mut self.state {
-                heard_ms.get_or_insert(now_ms);
+                *heard_ms = Some(now_ms);
             }
             self.is_abandoned |= session.phase == SessionPhase::Closing && matches!(event, TransportEvent::Ended(..));
             session.on_transport(event, now_ms);

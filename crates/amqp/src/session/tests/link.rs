@@ -61,6 +61,10 @@ fn taken(link: &mut SessionLink) -> Vec<SessionEvent> {
 /// Replies to the pending commands as a broker whose queues have this many consumers. Publishes
 /// stay unconfirmed.
 fn reply(link: &mut SessionLink, consumers: u32) -> Vec<TransportCommand> {
+    reply_at(link, consumers, 0)
+}
+
+fn reply_at(link: &mut SessionLink, consumers: u32, now_ms: u64) -> Vec<TransportCommand> {
     let commands = link.take_commands();
     let current = commands.rsplit(|command| *command == Disconnect).next().unwrap_or_default();
     let replies = current.iter().filter_map(|command| match command {
@@ -70,7 +74,7 @@ fn reply(link: &mut SessionLink, consumers: u32) -> Vec<TransportCommand> {
         TransportCommand::Close => Some(TransportEvent::Closed),
         TransportCommand::Write(_) => panic!("a library gets no bytes"),
     });
-    link.handle(replies, 0);
+    link.handle(replies, now_ms);
     commands
 }
 
@@ -297,7 +301,19 @@ proptest! {
 }
 
 #[test]
-fn the_setup_limit_counts_from_the_first_response() {
+fn a_slow_setup_continues_while_the_broker_responds() {
+    let mut link = connecting_with(options().address.into(), Some(2_000));
+    for now_ms in [0, 1_500, 3_000] {
+        link.tick(now_ms);
+        assert_eq!(taken(&mut link), []);
+        reply_at(&mut link, 0, now_ms);
+    }
+    serve(&mut link, 0);
+    assert_eq!(taken(&mut link), [READY]);
+}
+
+#[test]
+fn the_setup_limit_counts_from_a_response() {
     let mut link = connecting_with(options().address.into(), Some(2_000));
     link.tick(4_000);
     link.handle([TransportEvent::Opened { product: "RabbitMQ".to_owned(), version: "4.0".to_owned() }], 4_000);
