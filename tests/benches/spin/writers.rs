@@ -35,7 +35,7 @@ pub const SETTINGS: [WritersCase; 2] = [
     WritersCase { name: "spin/writers/default", flags: &[] },
     WritersCase {
         name: "spin/writers/reused",
-        flags: &["--max-instance-reuse-count", "1000000", "--max-instance-concurrent-reuse-count", "256"],
+        flags: &["--max-instance-reuse-count", "10000", "--max-instance-concurrent-reuse-count", "256"],
     },
 ];
 
@@ -89,7 +89,8 @@ fn write_for(application: &SpinApplication, writer: usize, length: Duration) -> 
         let began = Instant::now();
         let (took, response) = timed(|| client.post(&path, json!({ "set": writes.len() }).to_string().as_bytes()))?;
         let replica = response.header("dayfly-replica").map(str::to_owned);
-        let error = (response.status != 200).then(|| String::from_utf8_lossy(&response.body).into_owned());
+        let describe = || format!("{} {}", response.status, String::from_utf8_lossy(&response.body));
+        let error = (response.status != 200).then(describe);
         writes.push(Write { began, took, error, replica });
     }
     Ok(writes)
