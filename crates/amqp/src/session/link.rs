@@ -41,7 +41,7 @@ pub struct LinkSettings {
     /// Whether the socket has `TCP_NODELAY`. Otherwise acknowledgements wait for the next write.
     pub has_nodelay: bool,
     /// How long a broker that has responded may then be silent until the queues are declared, if
-    /// the usual 10 s for the whole connection attempt are too long.
+    /// the default 10 s for the whole connection attempt are too long.
     pub setup_ms: Option<u64>,
 }
 
