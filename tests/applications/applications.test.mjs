@@ -8,13 +8,11 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { once } from "node:events";
 import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
-import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { resolve } from "node:path";
 import { test } from "node:test";
-import { clusterName, dayfly, eventually, setting, start } from "../../clients/js/test/servers.js";
+import { clusterName, dayfly, eventually, freePort, setting, start } from "../../clients/js/test/servers.js";
 
 const STEP_TIMEOUT_MS = 900_000;
 const ENV = { ...process.env, NEXT_TELEMETRY_DISABLED: "1", PYTHONPATH: "" };
@@ -81,6 +79,7 @@ async function startStorefront(t, /** @type {Record<string, string>} */ settings
   await t.test("the build reports no problem with the package", () => assert.doesNotMatch(log, /dayfly-embedded/));
   renameSync(`${project}/.next/standalone`, `${SCRATCH}/deployed`);
   rmSync(project, { recursive: true });
+  // Next.js takes port 0 to mean its default port.
   const env = { ...ENV, ...settings, HOSTNAME: "127.0.0.1", PORT: await freePort() };
   return (
     await start(t, process.execPath, [`${SCRATCH}/deployed/server.js`], { env, ready: /(http:[/\d.:]+).*Ready/s })
@@ -116,15 +115,6 @@ function run(/** @type {string} */ cwd, /** @type {string} */ program, /** @type
   });
   assert.equal(status, 0, error ?? stdout + stderr);
   return stdout + stderr;
-}
-
-/** Next.js takes port 0 to mean its default port. */
-async function freePort() {
-  const server = createServer().listen(0, "127.0.0.1");
-  await once(server, "listening");
-  const { port } = server.address();
-  await once(server.close(), "close");
-  return String(port);
 }
 
 async function send(/** @type {string} */ method, /** @type {string} */ url, user = "", body = undefined) {

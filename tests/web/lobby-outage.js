@@ -12,9 +12,16 @@ import { promisify } from "node:util";
 import { sessionStore } from "../../clients/js/src/express.js";
 import { Dayfly } from "../../clients/js/src/index.js";
 import { link } from "../../clients/js/test/link.js";
-import { clusterName, dayfly, eventually, setting, start, TEST_TIMEOUT_MS } from "../../clients/js/test/servers.js";
+import {
+  clusterName,
+  dayfly,
+  eventually,
+  freePort,
+  setting,
+  start,
+  TEST_TIMEOUT_MS,
+} from "../../clients/js/test/servers.js";
 import { installLobby } from "./lobby.js";
-import { freePort } from "./nginx.js";
 
 const SECRET = "made-up secret";
 /** On a busy machine, Express may close an idle connection just as `fetch` reuses it. */

@@ -10,6 +10,7 @@ import {
   clusterName,
   dayfly,
   eventually,
+  freePort,
   makeToken,
   setting,
   start,
@@ -17,7 +18,7 @@ import {
 } from "../../clients/js/test/servers.js";
 import { browse, shows } from "./browser.js";
 import { installLobby } from "./lobby.js";
-import { freePort, nginx } from "./nginx.js";
+import { nginx } from "./nginx.js";
 
 const run = promisify(execFile);
 const LIMITED = "You can send three messages in ten minutes.";

@@ -4,9 +4,8 @@ import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { createServer } from "node:net";
 import { tmpdir } from "node:os";
-import { eventually } from "../../clients/js/test/servers.js";
+import { eventually, freePort } from "../../clients/js/test/servers.js";
 
 /** @typedef {import("node:test").TestContext} TestContext */
 
@@ -82,12 +81,4 @@ function makeCertificate(/** @type {string} */ directory) {
   const line = `req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=test
     -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE -keyout privkey.pem -out fullchain.pem`;
   execFileSync("openssl", line.split(/\s+/), { cwd: directory, stdio: "pipe" });
-}
-
-export async function freePort() {
-  const server = createServer().listen(0, "127.0.0.1");
-  await once(server, "listening");
-  const { port } = server.address();
-  await once(server.close(), "close");
-  return port;
 }

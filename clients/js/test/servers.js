@@ -1,7 +1,8 @@
 // Real servers for tests. Each is stopped when its test finishes. tests/web uses this file too.
 
 import { execFileSync, spawn } from "node:child_process";
-import { randomUUID } from "node:crypto";
+import { randomInt, randomUUID } from "node:crypto";
+import { createSocket } from "node:dgram";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -23,6 +24,21 @@ export async function eventually(check) {
       if (performance.now() > end) throw error;
     }
   }
+}
+
+/**
+ * Returns a free port below the ephemeral range, where no connection can take it. As in the Rust
+ * tests' `free_port`, the UDP port with its number stays bound as a lock.
+ */
+export function freePort() {
+  return eventually(async () => {
+    const port = randomInt(10_000, 30_000);
+    await once(createSocket("udp4").unref().bind(port, "127.0.0.1"), "listening");
+    const server = createServer().listen(port, "127.0.0.1");
+    await once(server, "listening");
+    await once(server.close(), "close");
+    return port;
+  });
 }
 
 /** Starts a program, and waits for output that matches `ready`, whose group is its URL. */

@@ -6,7 +6,7 @@ import { mkdirSync, readdirSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { build } from "esbuild";
 import workerd from "workerd";
-import { eventually, setting, start } from "../../../../clients/js/test/servers.js";
+import { eventually, freePort, setting, start } from "../../../../clients/js/test/servers.js";
 import { scratchDirectory } from "../databases.js";
 
 export const OPEN = { DAYFLY_ALLOW_ANONYMOUS: true };
@@ -21,15 +21,14 @@ export async function deploy(t, options = {}) {
   await bundle(main, cwd);
   const names = ["home", ...Array.from({ length: edges }, (_, index) => `edge${index}`)];
   const ports = new Map();
+  for (const name of names) ports.set(name, await freePort());
   let server;
   const restart = async (changes = {}) => {
     await server?.kill();
     writeFileSync(`${cwd}/config.capnp`, configuration(cwd, names, ports, { ...options, ...changes }));
     const args = ["serve", "config.capnp", "--control-fd=1", ...flags];
     server = await start(t, workerd.default, args, { cwd, ready: /"port":(\d+)/ });
-    await eventually(() => {
-      for (const name of names) ports.set(name, new RegExp(`"${name}","port":(\\d+)}`).exec(server.output)[1]);
-    });
+    await eventually(() => names.forEach((name) => assert.ok(server.output.includes(`"${name}","port"`))));
   };
   await restart();
   const [home, ...others] = names.map((name) => new Isolate(`http://127.0.0.1:${ports.get(name)}`));
@@ -76,7 +75,7 @@ function bundle(main, cwd) {
 
 function configuration(cwd, names, ports, options) {
   const wasm = readdirSync(cwd).filter((file) => file.endsWith(".wasm"));
-  const socket = (name) => `(name = "${name}", address = "127.0.0.1:${ports.get(name) ?? 0}", service = "${name}")`;
+  const socket = (name) => `(name = "${name}", address = "127.0.0.1:${ports.get(name)}", service = "${name}")`;
   return `using Workerd = import "/workerd/workerd.capnp";
     const modules :List(Workerd.Worker.Module) = [
       (name = "main.js", esModule = embed "main.js"),
