@@ -41,8 +41,11 @@ async function sign(url, { body, headers, ...options } = {}) {
   return new AwsV4Signer({ ...keys, ...message, ...options }).sign();
 }
 
+/** Uses a new connection, because workerd may close one after a request whose body it has not read. */
 async function send({ url, ...init }) {
-  const response = await fetch(url, init);
+  const headers = new Headers(init.headers);
+  headers.set("connection", "close");
+  const response = await fetch(url, { ...init, headers });
   return `${response.status} ${/<Code>(\w+)/.exec(await response.text())?.[1] ?? ""}`.trim();
 }
 
