@@ -82,6 +82,8 @@ pub struct KeyValueCheckpoints<V> {
     version: Cell<u64>,
     /// Whether the next checkpoint must rewrite the whole state.
     replaces_all: Cell<bool>,
+    /// How many values of other instances' passes were unread at the previous attempt at a step.
+    unread_pass_values: Cell<usize>,
 }
 
 #[derive(Default)]
@@ -140,6 +142,7 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
             base_bytes: Cell::new(0),
             version: Cell::new(0),
             replaces_all: Cell::new(false),
+            unread_pass_values: Cell::new(0),
         }
     }
 

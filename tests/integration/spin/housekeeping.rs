@@ -41,6 +41,23 @@ fn many_deltas_are_read_and_deleted_in_few_calls() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
+fn overwrite_of_another_writers_value_is_stored_as_one_part() -> Result<()> {
+    let deployment = SpinDeployment::new(SpinRuntime::Emulator)?;
+    for number in 0..2 {
+        let application = deployment.start("1")?;
+        application.post("/v1/data/lwwregister/theme", &json!({"set": number}))?.value()?;
+        application.kill()?;
+    }
+    let mut parts = Vec::new();
+    for file in fs::read_dir(deployment.state.state())? {
+        parts.push(String::from_utf8_lossy(&fs::read(file?.path())?).matches("-delta").count());
+    }
+    ensure!(parts.len() >= 2 && parts.iter().all(|count| *count == 1), "{parts:?}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn instance_that_serves_one_request_compacts_an_overgrown_store() -> Result<()> {
     let deployment = SpinDeployment::new(SpinRuntime::Emulator)?;
     store_deltas(&deployment, 2_100)?;

@@ -21,6 +21,11 @@ pub struct BundlePart {
 }
 
 impl BundlePart {
+    /// Creates the only part of a delta that holds the changes of any number of writers.
+    pub fn of_merged_delta(chunk: Vec<u8>) -> Self {
+        Self { key: "merged-delta".to_owned(), chunk }
+    }
+
     /// Returns the id of the writer whose dots this part covers.
     pub fn writer(&self) -> &str {
         self.key.split('-').next().unwrap_or_default()

@@ -51,7 +51,7 @@ pub struct ScannedParts {
 pub enum StepStart {
     /// Nothing is due.
     Idle,
-    /// Another instance is taking a step.
+    /// Another instance is taking a step, or its pass is advancing.
     Busy,
     /// A pass needs what other instances have stored. Call [`KeyValueCheckpoints::load_new`] first.
     Behind,
@@ -129,8 +129,13 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         if self.locks(&listed).any(|(_, at_ms)| at_ms.abs_diff(now_ms) < LOCK_MS) {
             return Ok(StepStart::Busy);
         }
-        if let Err(start) = self.choose_task(&listed) {
-            return Ok(start);
+        let unread = self.count_unread_pass_values(&listed);
+        let is_advancing = self.unread_pass_values.replace(unread) != unread && unread > 0;
+        match self.choose_task(&listed) {
+            // Reading a pass costs as much as a load, and is needless if its instance finishes it.
+            Err(StepStart::Behind) if is_advancing => return Ok(StepStart::Busy),
+            Err(start) => return Ok(start),
+            Ok(_) => {}
         }
         let lock = self.keys.lock(now_ms, &self.fresh_stamp());
         self.values.set(&lock, Vec::new()).await?;
@@ -284,12 +289,12 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
                 merge.ok_or(StepStart::Idle)
             };
         }
-        let is_of_pass =
-            |key: &String| matches!(self.keys.kind(key), Some(KeyKind::Step { .. } | KeyKind::Plan { .. }));
-        if listed.iter().any(|key| is_of_pass(key) && !self.has_read(key)) {
-            return Err(StepStart::Behind);
-        }
-        Ok(StepTask::BeginPass)
+        if self.count_unread_pass_values(listed) > 0 { Err(StepStart::Behind) } else { Ok(StepTask::BeginPass) }
+    }
+
+    fn count_unread_pass_values(&self, listed: &BTreeSet<String>) -> usize {
+        let is_of_pass = |key: &str| matches!(self.keys.kind(key), Some(KeyKind::Step { .. } | KeyKind::Plan { .. }));
+        listed.iter().filter(|key| is_of_pass(key) && !self.has_read(key)).count()
     }
 
     fn next_of_pass(&self, pass: String, listed: &BTreeSet<String>) -> StepTask {
@@ -326,7 +331,7 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         // A key that is no longer known must not be deleted, because its data is not merged.
         let inputs = keys.into_iter().filter_map(|key| Some((known.get(&key)?.chunks.clone()?, key)));
         let (chunks, replaced): (Vec<_>, Vec<_>) = inputs.unzip();
-        let parts = vec![BundlePart { key: "merged-delta".to_owned(), chunk: source.merge(&chunks.concat())? }];
+        let parts = vec![BundlePart::of_merged_delta(source.merge(&chunks.concat())?)];
         let (known, mut bytes) = (KnownValue::of_delta(&parts), Vec::new());
         bundle::encode_whole(&mut bytes, parts);
         let value = OutputValue { key: self.keys.merged_delta(&self.fresh_stamp(), bytes.len()), bytes, known };

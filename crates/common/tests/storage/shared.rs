@@ -284,6 +284,20 @@ fn running_instances_finish_the_pass_of_a_dropped_one() {
 }
 
 #[test]
+fn pass_of_a_sibling_is_read_only_once_it_has_stopped_advancing() {
+    let store = working_store();
+    store_base(&store, 1_000, 100);
+    let [(first, mut replica), (second, _)] = ["a", "b"].map(|name| block_on(start(&store, name, 100)).unwrap());
+    first.replace_all();
+    second.replace_all();
+    for _ in 0..3 {
+        assert!(block_on(step(&first, &mut replica, 0)).unwrap());
+        assert!(matches!(block_on(second.begin_step(0)), Ok(StepStart::Busy)));
+    }
+    assert!(matches!(block_on(second.begin_step(0)), Ok(StepStart::Behind)));
+}
+
+#[test]
 fn small_deltas_of_siblings_are_not_read_because_of_a_large_merged_one() {
     let store = working_store();
     store_base(&store, 100_000, 100_000);

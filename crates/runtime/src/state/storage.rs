@@ -12,7 +12,7 @@ use dayfly_driver::Disclosure;
 use crate::clock::{random, steady};
 use crate::message::PlainResponse;
 use crate::replica::calls::Call;
-use crate::replica::{checkpoint, folding, journal};
+use crate::replica::{checkpoint, folding, journal, shared_store};
 use crate::settings::RuntimeSettings;
 use crate::state::compaction::CompactionProgress;
 use crate::state::siblings::Siblings;
@@ -216,8 +216,9 @@ impl CheckpointJobs {
             self.note_stored();
             return held;
         }
+        let parts = if self.is_shared { merge_parts(parts) } else { bundle_parts(parts) };
         self.delta_job = Some(Box::pin(async move {
-            StorageJobResult::Delta { result: checkpoints.store_delta(bundle_parts(parts), is_complete).await, held }
+            StorageJobResult::Delta { result: checkpoints.store_delta(parts, is_complete).await, held }
         }));
         Vec::new()
     }
@@ -264,6 +265,16 @@ pub fn poll_job<T>(job: &mut Option<Job<T>>) -> Option<T> {
 fn changed_parts(since: u64) -> SavedParts {
     let checkpoint::Saved { version, parts } = checkpoint::save(since);
     SavedParts { version, parts: bundle_parts(parts) }
+}
+
+/// Merges the journal's parts, of which each writer has one. Every new instance loads them, and
+/// each part costs it a call.
+fn merge_parts(parts: Vec<checkpoint::Part>) -> Vec<BundlePart> {
+    let chunks = Vec::from_iter(parts.iter().map(|part| part.chunk.clone()));
+    match (chunks.len() > 1).then(|| shared_store::merge(&chunks)) {
+        Some(Ok(chunk)) => vec![BundlePart::of_merged_delta(chunk)],
+        None | Some(Err(_)) => bundle_parts(parts),
+    }
 }
 
 pub fn bundle_parts(parts: Vec<checkpoint::Part>) -> Vec<BundlePart> {
