@@ -48,6 +48,12 @@ impl ConfirmWatch {
         has_expired
     }
 
+    /// Leaves out the `busy` time before `now`, in which the host could not have read an outcome.
+    pub(crate) fn skip(&mut self, oldest: Duration, busy: Duration, now: Duration) {
+        self.progress_at = now.min(oldest.max(self.progress_at) + busy);
+        self.checked_at = now.min(oldest.max(self.checked_at) + busy);
+    }
+
     pub(crate) fn waited(&self) -> Duration {
         self.waited
     }

@@ -17,6 +17,8 @@ use crate::wit::{Command, Turn};
 
 /// Maximum number of passes per `poll`, so that the host can do its I/O in between.
 const PASSES_MAX: usize = 16;
+/// A shorter `poll` still counts as the broker's time, so that timeouts expire under steady load.
+const LONG_WORK: Duration = Duration::from_millis(100);
 
 impl HostRuntime {
     /// Does the work that is due, and returns the commands to perform.
@@ -45,10 +47,20 @@ impl HostRuntime {
             // These come first, because the host releases its sockets on `stopped`.
             self.commands.splice(..0, link.take_commands().into_iter().map(Command::Broker));
         }
+        self.discount_own_work(began.steady);
         let timeout = if is_finished { self.timeout() } else { Some(Duration::ZERO) };
         self.has_new_effects = false;
         let timeout_ms = timeout.map(|time| u32::try_from(time.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX));
         Turn { commands: std::mem::take(&mut self.commands), timeout_ms }
+    }
+
+    /// Keeps a long `poll`, such as one that merges the database, from counting against the broker.
+    fn discount_own_work(&mut self, began: Duration) {
+        let busy = steady() - began;
+        if let Some(link) = self.link.remote().filter(|_| busy >= LONG_WORK) {
+            link.note_busy(millis(busy));
+            self.driver.note_busy(busy, now());
+        }
     }
 
     /// Gives each module a turn. Returns whether that has created more work.

@@ -322,6 +322,18 @@ impl SessionLink {
         }
     }
 
+    /// Extends the wait for a reply by the time in which the host could neither write nor read.
+    pub fn note_busy(&mut self, busy_ms: u64) {
+        match &mut self.state {
+            State::Probing { deadline_ms } => *deadline_ms += busy_ms,
+            State::Connecting { since_ms, heard_ms } => {
+                *since_ms += busy_ms;
+                *heard_ms = heard_ms.map(|at_ms| at_ms + busy_ms);
+            }
+            State::Down | State::Resuming | State::Up | State::Closing { .. } | State::Suspended { .. } => {}
+        }
+    }
+
     /// Handles expired timers.
     pub fn tick(&mut self, now_ms: u64) {
         let is_late = self.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);

@@ -24,6 +24,14 @@ impl<H: Host> Driver<H> {
         self.confirm_watch.check(self.frames.oldest(), has_alarm, now.steady) | self.rejection_watch.check()
     }
 
+    /// Reports that a host that does its I/O between turns has just computed for this long. That
+    /// time does not count as the broker's silence.
+    pub fn note_busy(&mut self, busy: Duration, now: Now) {
+        if let Some(oldest) = self.frames.oldest() {
+            self.confirm_watch.skip(oldest, busy, now.steady);
+        }
+    }
+
     /// Returns for how long published frames have waited without any outcome, as of the last
     /// [check](Driver::check_confirms).
     pub fn confirm_wait(&self) -> Duration {

@@ -62,6 +62,19 @@ fn waiting_requests_share_a_call_only_while_the_broker_works() {
 }
 
 #[test]
+fn own_work_is_not_taken_for_silence_of_the_broker() {
+    let mut rig = Rig::started(LONG);
+    rig.write("write", 1);
+    rig.advance(4_000);
+    rig.driver.note_busy(Duration::from_secs(3), rig.now());
+    for is_away in [false, true] {
+        rig.driver.check_confirms(false, rig.now());
+        assert_eq!((rig.driver.is_broker_away(rig.now()), rig.driver.has_outage(rig.now())), (is_away, is_away));
+        rig.advance(1_000);
+    }
+}
+
+#[test]
 fn alarms_and_pauses_do_not_count_towards_the_deadline() {
     let mut rig = Rig::started(LONG);
     rig.write("write", 1);

@@ -251,6 +251,17 @@ fn probe_breaks_only_a_silent_connection() {
 }
 
 #[test]
+fn own_work_does_not_count_towards_a_probe() {
+    let mut link = connected();
+    link.probe(0);
+    link.note_busy(3_000);
+    link.tick(4_999);
+    assert!(link.is_probing());
+    link.tick(5_000);
+    assert!(matches!(taken(&mut link)[..], [SessionEvent::Broken(_)]));
+}
+
+#[test]
 fn blocked_connection_holds_frames() {
     let mut link = connected();
     link.handle([TransportEvent::Blocked(Some("low on memory".to_owned()))], 0);
