@@ -10,4 +10,4 @@ mod history;
 mod run;
 
 pub use history::Invariant;
-pub use run::{DurabilityReport, run_bucket_seeds, run_seeds};
+pub use run::{DurabilityReport, run_bucket_seeds, run_seeds, run_seeds_with_long_ttls};

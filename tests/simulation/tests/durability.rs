@@ -3,7 +3,7 @@
 
 mod cases;
 
-use dayfly_simulation::durability::run_seeds;
+use dayfly_simulation::durability::{Invariant, run_seeds, run_seeds_with_long_ttls};
 use dayfly_simulation::instance::CoreFactory;
 
 use crate::random::env_number;
@@ -15,6 +15,28 @@ fn acknowledged_writes_are_never_lost() {
     println!("{report}");
     assert!(report.violations.is_empty(), "broken invariants: {:?}", report.violations.keys());
     assert!(count < 200 || report.situations.values().all(|count| *count > 0), "a situation never occurred");
+}
+
+#[test]
+fn values_and_windows_with_long_ttls_expire() {
+    let (first, count) = (env_number("DAYFLY_FIRST_SEED").unwrap_or(0), env_number("DAYFLY_SEEDS").unwrap_or(200));
+    // In this seed, a window's increments have only a fallback while the next window runs.
+    for seeds in [619_078..619_079, first..first + count] {
+        let report = run_seeds_with_long_ttls(seeds);
+        println!("{report}");
+        for invariant in [Invariant::ValueExpires, Invariant::WindowIsExact] {
+            assert!(!report.violations.contains_key(&invariant), "{invariant:?} is broken");
+        }
+    }
+}
+
+/// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
+#[test]
+fn known_fault_deleted_deadline_shows_after_a_second_deletion() {
+    for seed in [600_952, 613_340, 614_779] {
+        let report = run_seeds_with_long_ttls(seed..seed + 1);
+        assert!(report.violations.keys().eq([&Invariant::DeletionEndsTtl]), "the known fault has changed: {report}");
+    }
 }
 
 #[test]

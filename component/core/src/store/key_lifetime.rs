@@ -256,6 +256,16 @@ impl Store {
         cells.flat_map(|(_, found)| self.entries(found)).filter(|entry| !self.is_key_metadata(*entry))
     }
 
+    /// Returns the expiry entries of the earliest lifetime of `key` that bounds `dot`, even if they
+    /// are void because that value is not in the store.
+    pub fn key_ttls_bounding(&self, key: &Cell, dot: Dot) -> Vec<EntryRef> {
+        let metadata = self.decode_ttl_metadata(key, &[]);
+        let mut starts: Vec<Timestamp> = metadata.expiry_entries.iter().map(|it| it.span.born).collect();
+        starts.sort_unstable();
+        let start = starts.into_iter().find(|born| bounds_of(&metadata, |time| time == *born).includes(dot));
+        metadata.expiry_entries.iter().filter(|it| Some(it.span.born) == start).map(|it| it.entry).collect()
+    }
+
     /// Returns whether no entry of the same writer up to `dot` can still arrive.
     pub fn has_all_up_to(&self, dot: Dot) -> bool {
         self.has_seen_up_to(dot.writer, dot.seq) || self.is_retired(dot.writer)

@@ -57,7 +57,7 @@ pub struct Lifetime {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExpiryEntry {
-    entry: EntryRef,
+    pub entry: EntryRef,
     pub dot: Dot,
     pub expiry: Expiry,
     pub span: LifetimeSpan,
@@ -553,10 +553,12 @@ impl TtlItem<'_> {
             }
     }
 
-    /// Returns a dot (see `dot_of`) for each unexpired piece that belongs to no lifetime.
+    /// Returns a dot (see `dot_of`) for each unexpired piece that a new cover should list.
     pub fn uncovered(&self) -> Vec<Dot> {
-        let pieces = self.pieces().into_iter().filter(|piece| self.lifetime_of(*piece).is_none());
-        pieces.filter(|piece| !self.has_expired(*piece)).map(|piece| self.dot_of(piece)).collect()
+        let mut pieces = self.pieces();
+        pieces.retain(|piece| self.lifetime_of(*piece).is_none() && !self.has_expired(*piece));
+        pieces.retain(|piece| !self.expires_apart_from_window(*piece));
+        pieces.into_iter().map(|piece| self.dot_of(piece)).collect()
     }
 
     /// Returns whether an entry written without knowledge of the TTL still needs a weak cover to

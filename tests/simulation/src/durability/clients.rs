@@ -23,6 +23,9 @@ const SHAPES: [(&str, Option<&str>); 7] = [
     ("map", Some("gcounter")),
 ];
 
+const TTLS_MS: [u64; 4] = [8_000, 30_000, 30_000, 90_000];
+const LONG_TTLS_MS: [u64; 4] = [8_000, 30_000, 200_000, 500_000];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TtlUse {
     Never,
@@ -42,6 +45,8 @@ pub struct Key {
     ttl_use: TtlUse,
     has_deletions: bool,
     values: u32,
+    /// Whether some TTLs outlast folding, and `expire` in a write's batch also sets those of items.
+    pub has_long_ttls: bool,
 }
 
 /// A request, and what the history needs to know of it.
@@ -65,6 +70,7 @@ impl Key {
             ttl_use: pick(rng, &[TtlUse::Never, TtlUse::Never, TtlUse::Sliding, TtlUse::IfNone]),
             has_deletions: rng.below(3) > 0,
             values: 0,
+            has_long_ttls: false,
         }
     }
 
@@ -85,7 +91,10 @@ impl Key {
 
     pub fn draw_request(&mut self, rng: &mut SimRng) -> Option<Drawn> {
         let kind = rng.below(10);
-        let ms = pick(rng, &[8_000, 30_000, 30_000, 90_000]) + 125 * rng.below(8);
+        let lengths = if self.has_long_ttls { LONG_TTLS_MS } else { TTLS_MS };
+        let ms = pick(rng, &lengths) + 125 * rng.below(8);
+        let uses_expire =
+            self.is_whole || (self.has_long_ttls && self.ttl_use == TtlUse::Sliding && ms.is_multiple_of(250));
         let expire =
             json!({ "expire": if self.is_whole || self.field_type.is_none() { json!(true) } else { json!([FIELD]) } });
         let (action, mut operations, has_ttl) = match (kind, self.ttl_use) {
@@ -94,7 +103,7 @@ impl Key {
             _ if self.values == VALUES_MAX => return None,
             _ => {
                 let has_ttl = self.ttl_use == TtlUse::IfNone || (self.ttl_use == TtlUse::Sliding && kind < 6);
-                let operations = [self.write()].into_iter().chain((has_ttl && self.is_whole).then_some(expire));
+                let operations = [self.write()].into_iter().chain((has_ttl && uses_expire).then_some(expire));
                 self.values += 1;
                 (Action::Write(self.values - 1), operations.collect(), has_ttl)
             }

@@ -70,6 +70,15 @@ pub fn run_bucket_seeds(seeds: Range<u64>) -> DurabilityReport {
     }))
 }
 
+/// Like [`run_seeds`], with TTLs that outlast long outages and folding.
+pub fn run_seeds_with_long_ttls(seeds: Range<u64>) -> DurabilityReport {
+    merged(in_parallel(seeds, |seed| {
+        let mut run = Run::new(seed, &CoreFactory);
+        run.keys.iter_mut().for_each(|(key, _)| key.has_long_ttls = true);
+        run.finish()
+    }))
+}
+
 fn merged(reports: Vec<DurabilityReport>) -> DurabilityReport {
     let mut total = DurabilityReport::default();
     for report in reports {

@@ -2,6 +2,7 @@
 
 mod expiring_values;
 mod failed_frames;
+mod folded_ttls;
 mod late_ttls;
 mod retries;
 mod tombstones;
@@ -84,6 +85,10 @@ impl Pair {
     fn read(&mut self, node: SimNodeId, data_type: &str) -> Value {
         let response = self.cluster.query(node, &get_request(&format!("/v1/data/{data_type}/k"))).expect("a call");
         serde_json::from_slice::<Value>(&response.body).expect("JSON")["value"].clone()
+    }
+
+    fn read_both(&mut self, data_type: &str) -> [Value; 2] {
+        [self.active, self.other].map(|node| self.read(node, data_type))
     }
 }
 

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use crate::dissemination::outbox::PendingWrite;
 use crate::error::RequestError;
 use crate::ids::dot::Dot;
+use crate::ids::intervals::DotSet;
 use crate::replica::node::Node;
 use crate::store::{LateWrites, Store, Write};
 use crate::time::Turn;
@@ -19,7 +20,7 @@ use crate::types::{counter, retries};
 use crate::values::catalog::SystemCatalog;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{Cover, ExpiryPayload, is_key_metadata};
-use crate::values::payload::{request, total};
+use crate::values::payload::{Payload, request, total};
 
 /// The writes that were unconfirmed when an outage began.
 #[derive(Debug, Default)]
@@ -70,6 +71,7 @@ impl LostWrites {
         let until = node.store.fold_state().tails.until;
         let dropped: Vec<_> =
             node.store.late_writes.dropped.extract_if(.., |(dot, ..)| dot.writer.rank() < until).collect();
+        let dropped = with_key_ttls(&node.store, dropped);
         if dropped.iter().any(|(_, cell, payload)| is_key_metadata(cell, payload)) {
             // The TTL of a whole key applies to all earlier writes of the same writer id. Under the
             // current id, an old deadline would expire what clients have written since the outage.
@@ -134,6 +136,22 @@ impl LostWrites {
         }
         (missing, revoked)
     }
+}
+
+/// Adds a copy of each whole key's TTL after the last of its values in `dropped`, because the
+/// original does not bound their new dots.
+fn with_key_ttls(store: &Store, dropped: Vec<(Dot, Cell, Payload)>) -> Vec<(Dot, Cell, Payload)> {
+    let (mut copied, mut reversed) = (DotSet::default(), Vec::new());
+    for (dot, cell, payload) in dropped.into_iter().rev() {
+        let key = Cell::of_key(&cell.name, cell.key_type);
+        if cell.has_value() && key.is_whole_collection(&[]) {
+            let ttls = store.key_ttls_bounding(&key, dot).into_iter().filter(|ttl| copied.insert(store.dot(*ttl)));
+            reversed.extend(ttls.map(|ttl| (dot, key.expiry(), store.payload(ttl).into())));
+        }
+        reversed.push((dot, cell, payload));
+    }
+    reversed.reverse();
+    reversed
 }
 
 /// Lists a rewritten value in a copy of each cover that lists its `former` dot. A TTL that `expire`

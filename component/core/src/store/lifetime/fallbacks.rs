@@ -1,7 +1,7 @@
 //! A *fallback* is a cover that holds the deadline of values whose TTL has been removed.
 //!
 //! `store/lost_deadlines.rs` decides when one is written. It applies to no other value. Like any
-//! deadline, it is extended by a TTL that was set before it passed.
+//! deadline, it is extended by a TTL that was set before it passed, but not by a window.
 
 use super::{ExpiryEntry, ItemPiece, Lifetime, TtlItem, precedes};
 use crate::ids::dot::Dot;
@@ -12,7 +12,7 @@ use crate::values::payload::expiry::{Cover, Expiry, LifetimeSpan};
 impl Lifetime {
     /// Returns whether this lifetime takes over the values of a fallback with this deadline.
     pub(in crate::store) fn extends(&self, deadline: Timestamp) -> bool {
-        self.span.born < deadline && self.includes(deadline) && !self.expiry.is_unbounded()
+        self.span.born < deadline && self.includes(deadline) && !self.expiry.is_unbounded() && !self.is_window()
     }
 
     /// Iterates over the TTLs that are ignored because of a later write that had no TTL at all.

@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 
-use super::{ExpiryEntry, Lifetime, TtlItem};
+use super::{ExpiryEntry, ItemPiece, Lifetime, TtlItem};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::Expiry;
 
@@ -50,6 +50,11 @@ impl TtlItem<'_> {
             let end = (self.cell.leaf == DataType::BCounter).then_some(Reverse(window.expiry.at));
             (self.store.has_seen_deleted(&self.cell, self.element, window.span.born), end)
         })
+    }
+
+    /// Returns whether `piece` has a fallback deadline, which the current window must not replace.
+    pub(super) fn expires_apart_from_window(&self, piece: ItemPiece) -> bool {
+        self.listed_deadline(piece).is_some() && self.current().is_some_and(Lifetime::is_window)
     }
 
     /// Returns whether all of the item's values and TTLs belong to windows.

@@ -13,12 +13,28 @@ fn hit(by: u64, seconds: u64) -> [Value; 1] {
 }
 
 impl Pair {
-    fn read_both(&mut self, data_type: &str) -> [Value; 2] {
-        [self.active, self.other].map(|node| self.read(node, data_type))
-    }
-
     fn send_without_waiting(&mut self, node: SimNodeId, operation: Value) {
         assert_eq!(self.cluster.query(node, &batch("pncounter", &[operation], &[])).expect("a call").status, 200);
+    }
+
+    /// Deletes the key at a third replica that has the write `later`, but not `first`. Returns that
+    /// replica.
+    fn delete_only_the_deadline(&mut self, data_type: &str, first: &[Value], later: Value) -> SimNodeId {
+        let (active, other) = (self.active, self.other);
+        let deleter = join(&mut self.cluster, "deleter", false);
+        self.run(5_000);
+        self.cluster.plan.loss = 1_000;
+        self.write(active, data_type, first);
+        let saved = self.cluster.save_whole(active).expect("a save");
+        saved.iter().for_each(|part| self.cluster.load(other, part).expect("a load"));
+        let frames = self.last_write(if data_type == "orset" { active } else { other }, data_type, later);
+        self.cluster.receive(deleter, &frames).expect("a call");
+        self.write(deleter, data_type, &[json!({"delete": true})]);
+        self.cluster.plan.loss = 0;
+        for node in [active, other] {
+            self.cluster.wake(node, crate::AWAKE_MS).expect("a wake");
+        }
+        deleter
     }
 
     /// Delivers the write `concurrent` after the key was deleted and `new` was written.
@@ -160,19 +176,7 @@ fn value_expires_although_a_deletion_had_only_its_deadline() {
     for (data_type, first, later) in replaced_deadlines() {
         let mut pair = Pair::new();
         let (active, other) = (pair.active, pair.other);
-        let deleter = join(&mut pair.cluster, "deleter", false);
-        pair.run(5_000);
-        pair.cluster.plan.loss = 1_000;
-        pair.write(active, data_type, &first);
-        let saved = pair.cluster.save_whole(active).expect("a save");
-        saved.iter().for_each(|part| pair.cluster.load(other, part).expect("a load"));
-        let frames = pair.last_write(if data_type == "orset" { active } else { other }, data_type, later);
-        pair.cluster.receive(deleter, &frames).expect("a call");
-        pair.write(deleter, data_type, &[json!({"delete": true})]);
-        pair.cluster.plan.loss = 0;
-        for node in [active, other] {
-            pair.cluster.wake(node, crate::AWAKE_MS).expect("a wake");
-        }
+        let deleter = pair.delete_only_the_deadline(data_type, &first, later);
         pair.run(30_000);
         assert_ne!(pair.read(deleter, data_type), Value::Null, "{data_type}");
         pair.run(12_000);
@@ -182,6 +186,17 @@ fn value_expires_although_a_deletion_had_only_its_deadline() {
             "{data_type}"
         );
     }
+}
+
+#[test]
+fn next_window_does_not_extend_increments_that_have_only_a_fallback() {
+    let mut pair = Pair::new();
+    pair.delete_only_the_deadline("gcounter", &hit(1, 40), hit(10, 40)[0].clone());
+    pair.run(20_000);
+    pair.write(pair.active, "gcounter", &hit(100, 40));
+    assert_eq!(pair.read_both("gcounter"), [101, 101]);
+    pair.run(25_000);
+    assert_eq!(pair.read_both("gcounter"), [100, 100]);
 }
 
 #[test]
