@@ -3,7 +3,7 @@
 
 mod cases;
 
-use dayfly_simulation::durability::{Invariant, run_seeds, run_seeds_with_long_ttls};
+use dayfly_simulation::durability::{run_seeds, run_seeds_with_long_ttls};
 use dayfly_simulation::instance::CoreFactory;
 
 use crate::random::env_number;
@@ -18,24 +18,22 @@ fn acknowledged_writes_are_never_lost() {
 }
 
 #[test]
-fn values_and_windows_with_long_ttls_expire() {
+fn invariants_hold_with_ttls_that_outlast_folding() {
     let (first, count) = (env_number("DAYFLY_FIRST_SEED").unwrap_or(0), env_number("DAYFLY_SEEDS").unwrap_or(200));
-    // In this seed, a window's increments have only a fallback while the next window runs.
-    for seeds in [619_078..619_079, first..first + count] {
-        let report = run_seeds_with_long_ttls(seeds);
-        println!("{report}");
-        for invariant in [Invariant::ValueExpires, Invariant::WindowIsExact] {
-            assert!(!report.violations.contains_key(&invariant), "{invariant:?} is broken");
-        }
-    }
+    let report = run_seeds_with_long_ttls(first..first + count);
+    assert!(report.violations.is_empty(), "{report}");
 }
 
-/// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
 #[test]
-fn known_fault_deleted_deadline_shows_after_a_second_deletion() {
-    for seed in [600_952, 613_340, 614_779] {
+fn seeds_with_long_ttls_that_found_faults_pass() {
+    for (seed, fault) in [
+        (600_952, "a whole key keeps the deadline of a fallback whose values are gone"),
+        (613_340, "a register reports the fallback deadline of a value that has lost"),
+        (614_779, "a counter reports the older of two deleted windows"),
+        (619_078, "the next window extends increments that have only a fallback"),
+    ] {
         let report = run_seeds_with_long_ttls(seed..seed + 1);
-        assert!(report.violations.keys().eq([&Invariant::DeletionEndsTtl]), "the known fault has changed: {report}");
+        assert!(report.violations.is_empty(), "{fault}: {report}");
     }
 }
 
@@ -53,6 +51,7 @@ fn seeds_that_found_faults_pass() {
         (410_806, "a deletion is read after the deadline of its TTL"),
         (414_227, "a late retry removes a value, and is dropped itself"),
         (507_547, "the extension of a record overtakes its write"),
+        (707_138, "the fallbacks of a whole key share the deadline of a deleted TTL"),
         (807_389, "a deleted TTL returns while a replica bootstraps"),
         (808_221, "a retry overwrites a value while its first attempt is being deleted"),
         (1_000_350, "an increment that raced with a deletion counts in a later window"),

@@ -213,7 +213,7 @@ impl Store {
         let Some(ttl) = self.key_ttl(key) else { return true };
         let mut is_finished = true;
         let (mut entries, mut void) = (Vec::new(), self.metadata_entries(key, &[]));
-        for it in ttl.lifetimes().chain(&ttl.fallback) {
+        for it in ttl.lifetimes().chain(&ttl.fallbacks) {
             let Expiry { at, is_lifted, .. } = it.lifetime.expiry;
             void.retain(|entry| !it.metadata().any(|used| used == *entry));
             kept.extend(it.metadata().map(|entry| (entry, if at <= horizon { self.now() } else { at })));

@@ -8,8 +8,8 @@
 //! All expiry entries of a key are conditional. They are void unless they bound a live value, so a
 //! TTL cannot outlive a deletion of its key.
 //!
-//! A key's fallbacks (`lost_deadlines.rs`) hold bounds too, and share the latest of their
-//! deadlines.
+//! A key's fallbacks (`lost_deadlines.rs`) hold bounds too. Those of one writer share the latest of
+//! their deadlines.
 
 use std::collections::BTreeMap;
 
@@ -75,9 +75,10 @@ pub struct KeyLifetime {
 }
 
 impl KeyLifetime {
-    /// Iterates over the bounds of the entries that a request has put under a deadline.
+    /// Iterates over the bounds of the entries that a request has put under a deadline. The
+    /// fallbacks that a TTL merely extends are not among them, so the extension ends with it.
     pub(super) fn requested_bounds(&self) -> impl Iterator<Item = Dot> + '_ {
-        let covers = self.covers.iter().filter(|(_, cover)| !cover.is_weak);
+        let covers = self.covers.iter().filter(|(_, cover)| !cover.is_weak && !cover.is_fallback());
         let of_fallback = self.is_fallback().then(|| self.bounds.dots()).into_iter().flatten();
         covers
             .flat_map(|(_, cover)| cover.dots.iter().copied())
@@ -102,8 +103,9 @@ pub struct KeyTtl {
     pub ended: Vec<KeyLifetime>,
     /// The lifetime that a new write would belong to.
     pub current: Option<KeyLifetime>,
-    /// The entries that have only a fallback deadline, until it passes and they count as `ended`.
-    pub fallback: Option<KeyLifetime>,
+    /// The entries that have only a fallback deadline, earliest first. Once it passes, they count
+    /// as `ended`.
+    pub fallbacks: Vec<KeyLifetime>,
     /// The entries of the lifetimes that are over, which reads must skip.
     pub hidden: DotBounds,
 }
@@ -119,10 +121,15 @@ impl KeyTtl {
         self.hidden.includes(dot) || self.current.as_ref().is_some_and(|it| it.bounds.includes(dot))
     }
 
+    /// Returns whether a fallback whose deadline has not passed bounds `dot`.
+    pub fn has_fallback_for(&self, dot: Dot) -> bool {
+        self.fallbacks.iter().any(|own| own.bounds.includes(dot))
+    }
+
     /// Returns the entries that need no further fallback with this deadline.
     pub(super) fn bounds_with_ttl(&self, deadline: Timestamp) -> DotBounds {
         let mut bounds = DotBounds::default();
-        for own in self.lifetimes().chain(&self.fallback) {
+        for own in self.lifetimes().chain(&self.fallbacks) {
             let expiry = own.lifetime.expiry;
             if expiry.is_removal() {
                 bounds.extend(own.bounds.dots());
@@ -152,9 +159,9 @@ impl Store {
             };
             ended = self.key_lifetimes(key, metadata, actual, vacant);
         }
-        let mut fallback = self.key_fallback(key, metadata, &ended, vacant);
+        let mut fallbacks = self.key_fallbacks(key, metadata, &ended, vacant);
         for extension in &mut ended {
-            if let Some(extended) = fallback.take_if(|own| extension.lifetime.extends(own.lifetime.expiry.at)) {
+            for extended in fallbacks.extract_if(.., |own| extension.lifetime.extends(own.lifetime.expiry.at)) {
                 extension.bounds.extend(extended.bounds.dots());
                 extension.covers.extend(extended.covers);
             }
@@ -162,32 +169,30 @@ impl Store {
         // A lifetime with a successor is over even if the local clock has not reached its deadline.
         // Otherwise a write here could carry an expired counter total into the successor.
         let current = ended.pop_if(|last| !last.lifetime.has_expired(self.now()));
-        if let Some(passed) = fallback.take_if(|own| own.lifetime.has_expired(self.now())) {
+        for passed in fallbacks.extract_if(.., |own| own.lifetime.has_expired(self.now())) {
             ended.insert(ended.partition_point(|other| other.lifetime.expiry.at < passed.lifetime.expiry.at), passed);
         }
         let hidden = ended.iter().flat_map(|it| it.bounds.dots()).collect();
-        KeyTtl { ended, current, fallback, hidden }
+        KeyTtl { ended, current, fallbacks, hidden }
     }
 
-    /// Returns the entries of the key's fallbacks and overrun TTLs, if one of their values is live.
-    fn key_fallback(
+    /// Returns the entries of the key's fallbacks and overrun TTLs, for each deadline that has a
+    /// live value.
+    fn key_fallbacks(
         &self,
         key: &Cell,
         metadata: &TtlMetadata,
         lifetimes: &[KeyLifetime],
         vacant: &mut DotBounds,
-    ) -> Option<KeyLifetime> {
-        let covers: Vec<_> = metadata.covers.iter().filter(|(_, cover)| cover.is_fallback()).cloned().collect();
-        let mut deadline = covers.iter().map(|(_, cover)| cover.review_at).max();
-        let mut bounds: DotBounds = covers.iter().flat_map(|(_, cover)| cover.dots.iter().copied()).collect();
-        for ttl in lifetimes.iter().flat_map(|own| own.lifetime.overrun_ttls()) {
-            let own = metadata.covers.iter().filter(|(_, cover)| !cover.is_weak && cover.review_at == ttl.expiry.at);
-            bounds.extend(own.flat_map(|(_, cover)| cover.dots.iter().copied()).chain([ttl.dot]));
-            deadline = deadline.max(Some(ttl.expiry.at));
+    ) -> Vec<KeyLifetime> {
+        let mut fallbacks = Vec::new();
+        for (at, bounds) in fallback_bounds(metadata, lifetimes) {
+            let Some(witness) = self.find_bounded(key, &bounds, &DotBounds::default(), vacant) else { continue };
+            let is_own = |cover: &Cover| cover.is_fallback() && cover.dots.iter().any(|dot| bounds.includes(*dot));
+            let covers = metadata.covers.iter().filter(|(_, cover)| is_own(cover)).cloned().collect();
+            fallbacks.push(KeyLifetime { lifetime: Lifetime::until(at), covers, bounds, witness });
         }
-        let lifetime = Lifetime::until(deadline?);
-        let witness = self.find_bounded(key, &bounds, &DotBounds::default(), vacant)?;
-        Some(KeyLifetime { lifetime, covers, bounds, witness })
+        fallbacks
     }
 
     /// Returns the lifetimes of `key` that have a live value. `start_for` returns the start of the
@@ -270,6 +275,29 @@ impl Store {
     pub fn has_all_up_to(&self, dot: Dot) -> bool {
         self.has_seen_up_to(dot.writer, dot.seq) || self.is_retired(dot.writer)
     }
+}
+
+/// Returns the bounds of the fallbacks and overrun TTLs, by the latest deadline of their writer.
+fn fallback_bounds(metadata: &TtlMetadata, lifetimes: &[KeyLifetime]) -> BTreeMap<Timestamp, DotBounds> {
+    let (mut bounds, mut deadlines) = (DotBounds::default(), BTreeMap::<WriterId, Timestamp>::new());
+    let mut add = |dots: &[Dot], at: Timestamp| {
+        for dot in dots {
+            bounds.extend([*dot]);
+            deadlines.entry(dot.writer).and_modify(|latest| *latest = at.max(*latest)).or_insert(at);
+        }
+    };
+    let covers = || metadata.covers.iter().map(|(_, cover)| cover);
+    covers().filter(|cover| cover.is_fallback()).for_each(|cover| add(&cover.dots, cover.review_at));
+    for ttl in lifetimes.iter().flat_map(|own| own.lifetime.overrun_ttls()) {
+        let own = covers().filter(|cover| !cover.is_weak && cover.review_at == ttl.expiry.at);
+        own.for_each(|cover| add(&cover.dots, ttl.expiry.at));
+        add(&[ttl.dot], ttl.expiry.at);
+    }
+    let mut by_deadline = BTreeMap::<Timestamp, DotBounds>::new();
+    for dot in bounds.dots() {
+        by_deadline.entry(deadlines[&{ dot.writer }]).or_default().extend([dot]);
+    }
+    by_deadline
 }
 
 /// Returns the bounds in the metadata entries whose lifetime began at a selected time.

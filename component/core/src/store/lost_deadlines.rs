@@ -79,7 +79,7 @@ impl LostDeadline {
             return Vec::new();
         }
         let former = store.key_ttl_with(key, &store.former_metadata(item, removed), &mut DotBounds::default());
-        let expiring = former.lifetimes().chain(&former.fallback).filter(|own| !own.lifetime.expiry.is_lifted);
+        let expiring = former.lifetimes().chain(&former.fallbacks).filter(|own| !own.lifetime.expiry.is_lifted);
         let all = expiring.map(|own| Self {
             item: item.clone(),
             at: own.lifetime.expiry.at,
@@ -125,7 +125,7 @@ impl Store {
     /// Returns whether some totals of `counter` may have a deadline that the others do not share.
     pub(super) fn has_fallback(&self, counter: &Cell) -> bool {
         self.has_ttls()
-            && (self.key_ttl(counter).is_some_and(|ttl| ttl.fallback.is_some())
+            && (self.key_ttl(counter).is_some_and(|ttl| !ttl.fallbacks.is_empty())
                 || (counter.generation == 0 && self.item(counter, &[]).fallbacks().next().is_some()))
     }
 

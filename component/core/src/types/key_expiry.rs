@@ -18,11 +18,11 @@ pub fn deadline(store: &Store, key: &Cell) -> Option<Timestamp> {
     ttl.deadline().or_else(|| fallback_deadline(store, key, &ttl)).filter(|_| exists(store, key, ttl.current.as_ref()))
 }
 
-/// Returns the deadline of the key's fallback, if a short scan shows that it applies to all values.
+/// Returns the key's last fallback deadline, if a short scan shows that all values have one.
 pub(super) fn fallback_deadline(store: &Store, key: &Cell, ttl: &KeyTtl) -> Option<Timestamp> {
-    let fallback = ttl.fallback.as_ref().filter(|_| !store.is_large(&key.name, key.key_type))?;
+    let fallback = ttl.fallbacks.last().filter(|_| !store.is_large(&key.name, key.key_type))?;
     let mut dots = store.contents(key).map(|entry| store.dot(entry));
-    dots.all(|dot| fallback.bounds.includes(dot) || ttl.hidden.includes(dot)).then_some(fallback.lifetime.expiry.at)
+    dots.all(|dot| ttl.has_fallback_for(dot) || ttl.hidden.includes(dot)).then_some(fallback.lifetime.expiry.at)
 }
 
 /// Returns whether `key` has a visible value. Tries a value of the current lifetime first, which
@@ -193,8 +193,8 @@ pub fn cover(write: &mut Write<'_>, key: &Cell, time: Timestamp, dots: &[Dot]) -
 /// former total stays intact.
 pub fn counter_cell(write: &Write<'_>, cell: &Cell) -> Option<Cell> {
     let store = write.store();
-    let ttl = store.key_ttl(cell).filter(|ttl| !ttl.ended.is_empty() || ttl.fallback.is_some())?;
-    let is_closed = |dot| ttl.hidden.includes(dot) || ttl.fallback.as_ref().is_some_and(|own| own.bounds.includes(dot));
+    let ttl = store.key_ttl(cell).filter(|ttl| !ttl.ended.is_empty() || !ttl.fallbacks.is_empty())?;
+    let is_closed = |dot| ttl.hidden.includes(dot) || ttl.has_fallback_for(dot);
     let is_hidden = |found| store.entry_of_writer(found, write.writer()).map(|own| is_closed(store.dot(own)));
     is_hidden(store.find(cell)?).filter(|is_hidden| *is_hidden)?;
     let (newest, found) = store.generations(cell).last()?;

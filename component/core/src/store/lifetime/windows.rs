@@ -41,14 +41,15 @@ impl Lifetime {
 
 impl TtlItem<'_> {
     /// Returns the oldest running window. One that was deleted, and has returned with a concurrent
-    /// increment, comes last.
+    /// increment, comes last. Of several such windows, the newest is used.
     ///
     /// A bounded counter uses the window that ends last. A decrement may spend the units of any
     /// window, and they could be spent again if it expired before them.
     pub(super) fn current_window(&self) -> Option<&Lifetime> {
         self.running().min_by_key(|window| {
             let end = (self.cell.leaf == DataType::BCounter).then_some(Reverse(window.expiry.at));
-            (self.store.has_seen_deleted(&self.cell, self.element, window.span.born), end)
+            let is_deleted = self.store.has_seen_deleted(&self.cell, self.element, window.span.born);
+            (is_deleted, end, is_deleted.then_some(Reverse(window.span.born)))
         })
     }
 
