@@ -11,13 +11,13 @@ const RACES: u64 = 1_500;
 /// The number that is written with the TTL. All other writes have other powers of ten.
 const EXPIRING: u64 = 100;
 
-/// When the replica that sets the TTL loses the broker.
+/// When the replica loses the broker, relative to its write with the TTL.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Outage {
-    BeforeTheWrite,
+    Before,
     /// The write is in flight, under a writer id that the peers fold.
-    AtTheWrite,
-    AfterTheWrite,
+    During,
+    After,
 }
 
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl Race {
             peer_has_written: rng.below(2) == 0,
             uses_expire: rng.below(2) == 0,
             ttl_ms: pick(rng, &[30_000, 8 * RETENTION_MS]),
-            outage: pick(rng, &[Outage::BeforeTheWrite, Outage::AtTheWrite, Outage::AfterTheWrite]),
+            outage: pick(rng, &[Outage::Before, Outage::During, Outage::After]),
             outage_ms: RETENTION_MS + rng.below(4 * RETENTION_MS),
             renews: rng.below(2) == 0,
             is_frozen: rng.below(2) == 0,
@@ -85,10 +85,10 @@ impl Race {
             pair.write(pair.active, self.data_type, &[self.write(10)]);
             pair.run(2_000);
         }
-        if self.outage != Outage::AfterTheWrite {
+        if self.outage != Outage::After {
             pair.cluster.disconnect(other);
         }
-        if self.outage == Outage::BeforeTheWrite {
+        if self.outage == Outage::Before {
             pair.write(other, "gset", &[json!({"add": [0]})]);
             pair.run(5_000);
         }
@@ -97,7 +97,7 @@ impl Race {
             false => vec![self.with_ttl(self.write(EXPIRING))],
         };
         pair.write(other, self.data_type, &batch);
-        if self.outage == Outage::AfterTheWrite {
+        if self.outage == Outage::After {
             pair.cluster.disconnect(other);
         }
         if self.renews {
@@ -134,7 +134,7 @@ fn shows(value: &Value, number: u64) -> bool {
     match value {
         Value::Array(values) => values.contains(&json!(number)),
         Value::Object(fields) => fields.values().any(|field| shows(field, number)),
-        count => count.as_u64().is_some_and(|count| count / number % 10 > 0),
+        count => count.as_u64().is_some_and(|count| !(count / number).is_multiple_of(10)),
     }
 }
 
