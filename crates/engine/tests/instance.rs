@@ -300,12 +300,12 @@ fn start_can_be_retried_after_invalid_config() {
     assert_eq!(started.name, "a");
 }
 
-/// Returns the proportional set size (PSS) of this process in bytes. RSS would count the constant
-/// pages that instances share once per instance.
+/// Returns the resident bytes of this process that no file backs. Its share of mapped files changes
+/// by megabytes when other processes that map them start or exit.
 #[cfg(target_os = "linux")]
 fn resident_bytes() -> u64 {
     let rollup = std::fs::read_to_string("/proc/self/smaps_rollup").expect("Linux provides smaps_rollup");
-    let kib = rollup.lines().find_map(|line| line.strip_prefix("Pss:")?.strip_suffix("kB")?.trim().parse::<u64>().ok());
+    let kib = rollup.lines().find_map(|line| line.strip_prefix("Anonymous:")?.strip_suffix("kB")?.trim().parse::<u64>().ok());
     kib.expect("a number of KiB") * 1024
 }
 
