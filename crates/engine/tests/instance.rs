@@ -305,7 +305,8 @@ fn start_can_be_retried_after_invalid_config() {
 #[cfg(target_os = "linux")]
 fn resident_bytes() -> u64 {
     let rollup = std::fs::read_to_string("/proc/self/smaps_rollup").expect("Linux provides smaps_rollup");
-    let kib = rollup.lines().find_map(|line| line.strip_prefix("Anonymous:")?.strip_suffix("kB")?.trim().parse::<u64>().ok());
+    let kib =
+        rollup.lines().find_map(|line| line.strip_prefix("Anonymous:")?.strip_suffix("kB")?.trim().parse::<u64>().ok());
     kib.expect("a number of KiB") * 1024
 }
 
