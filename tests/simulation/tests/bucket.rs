@@ -1,7 +1,6 @@
 //! Bucket-only clusters. `DAYFLY_SEEDS` sets the number of seeds and `DAYFLY_FIRST_SEED` the first.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
@@ -15,18 +14,14 @@ use dayfly_simulation::plan::{BucketPlan, SimPlan};
 use dayfly_simulation::{durability, features};
 use serde_json::{Value, json};
 
-use crate::random::env_number;
+use crate::random::seeds;
 
+const SEEDS: u64 = 60;
 const COUNTER: &str = "/v1/data/gcounter/n";
-
-fn seeds() -> Range<u64> {
-    let first = env_number("DAYFLY_FIRST_SEED").unwrap_or(0);
-    first..first + env_number("DAYFLY_SEEDS").unwrap_or(60)
-}
 
 #[test]
 fn all_features_match_the_model() {
-    let report = features::run_copying_seeds(seeds());
+    let report = features::run_copying_seeds(seeds(SEEDS));
     report.save_histories(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("bucket")).unwrap();
     println!("{report}");
     assert!(report.violations.is_empty(), "broken rules: {:?}", report.violations.keys());
@@ -64,7 +59,7 @@ fn seeds_that_found_faults_pass() {
 
 #[test]
 fn killing_all_replicas_loses_no_acknowledged_write() {
-    let report = durability::run_bucket_seeds(seeds());
+    let report = durability::run_bucket_seeds(seeds(SEEDS));
     println!("{report}");
     assert!(report.violations.is_empty(), "broken invariants: {:?}", report.violations.keys());
 }

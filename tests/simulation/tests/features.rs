@@ -7,12 +7,12 @@ use std::path::Path;
 use dayfly_core::cell::DataType;
 use dayfly_simulation::features::{Situation, replay_without_renewals, run_seeds};
 
-use crate::random::env_number;
+use crate::random::seeds;
 
 #[test]
 fn combined_features_match_the_reference_model() {
-    let (first, count) = (env_number("DAYFLY_FIRST_SEED").unwrap_or(0), env_number("DAYFLY_SEEDS").unwrap_or(200));
-    let report = run_seeds(first..first + count, None);
+    let count = seeds(200).count();
+    let report = run_seeds(seeds(200), None);
     println!("{report}");
     let histories = Path::new(env!("CARGO_TARGET_TMPDIR")).join("features");
     report.save_histories(&histories).unwrap();

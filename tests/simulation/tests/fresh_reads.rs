@@ -12,7 +12,7 @@ use dayfly_simulation::plan::SimPlan;
 use serde_json::{Value, json};
 
 use crate::join;
-use crate::random::env_number;
+use crate::random::seeds;
 
 const PATH: &str = "/v1/data/gset/k";
 
@@ -111,10 +111,10 @@ fn run(seed: u64) -> [usize; 2] {
 
 #[test]
 fn fresh_read_has_every_acknowledged_write() {
-    let (first, count) = (env_number("DAYFLY_FIRST_SEED").unwrap_or(0), env_number("DAYFLY_SEEDS").unwrap_or(30));
-    let [fresh, stale] = (first..first + count).map(run).fold([0; 2], |sum, it| [sum[0] + it[0], sum[1] + it[1]]);
+    let count = seeds(30).count();
+    let [fresh, stale] = seeds(30).map(run).fold([0; 2], |sum, it| [sum[0] + it[0], sum[1] + it[1]]);
     println!("{fresh} fresh reads, of which {stale} would have been stale");
-    assert!(fresh > 50 * count as usize && stale > fresh / 10);
+    assert!(fresh > 50 * count && stale > fresh / 10);
 }
 
 #[test]

@@ -6,21 +6,27 @@
 //!     cargo test --release -p dayfly-simulation one_seed -- --ignored --nocapture
 //! ```
 
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use dayfly_simulation::instance::RecyclingFactory;
 use dayfly_simulation::run::{run_all, run_twice};
 
-pub fn env_number(variable: &str) -> Option<u64> {
+fn env_number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|text| text.parse().expect("the variable holds a number"))
+}
+
+/// Returns the seeds that `DAYFLY_FIRST_SEED` and `DAYFLY_SEEDS` select.
+pub fn seeds(default_count: u64) -> Range<u64> {
+    let first = env_number("DAYFLY_FIRST_SEED").unwrap_or(0);
+    first..first + env_number("DAYFLY_SEEDS").unwrap_or(default_count)
 }
 
 #[test]
 fn random_clusters_are_safe_and_converge() {
-    let count = env_number("DAYFLY_SEEDS").unwrap_or(200);
-    let first = env_number("DAYFLY_FIRST_SEED").unwrap_or(0);
+    let count = seeds(200).count();
     let factory = RecyclingFactory::default();
-    let (outcomes, failures) = run_all(first..first + count, &factory);
+    let (outcomes, failures) = run_all(seeds(200), &factory);
     for (seed, error) in &failures {
         println!("seed {seed}: {error}");
     }

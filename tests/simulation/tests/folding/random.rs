@@ -15,7 +15,7 @@ use dayfly_simulation::types::KeyAction;
 use serde_json::Value;
 
 use super::{COUNTER, FoldingHarness, RETENTION_MS, plan};
-use crate::random::env_number;
+use crate::random::seeds;
 use crate::{operate, value};
 
 const FOUNDER: SimNodeId = SimNodeId(0);
@@ -138,9 +138,8 @@ impl FoldingFaultRun {
 
 #[test]
 fn random_clusters_fold_and_stay_exact() {
-    let first = env_number("DAYFLY_FIRST_SEED").unwrap_or(0);
     let (mut counts, mut failed) = ([0; 2], Vec::new());
-    for seed in first..first + env_number("DAYFLY_SEEDS").unwrap_or(200).div_ceil(10) {
+    for seed in seeds(200).take(seeds(200).count().div_ceil(10)) {
         match std::panic::catch_unwind(|| FoldingFaultRun::new(seed).run()) {
             Ok(more) => counts = std::array::from_fn(|at| counts[at] + more[at]),
             Err(_) => failed.push(seed),

@@ -19,7 +19,7 @@ use super::{
     reply, request,
 };
 use crate::converge;
-use crate::random::env_number;
+use crate::random::seeds;
 
 const FOUNDER: SimNodeId = SimNodeId(0);
 const STEPS: u64 = 400;
@@ -339,10 +339,9 @@ impl ProgramFaultRun {
 
 #[test]
 fn random_clusters_keep_their_bounds_and_fire_once() {
-    let (first, count) =
-        (env_number("DAYFLY_FIRST_SEED").unwrap_or(0), env_number("DAYFLY_SEEDS").unwrap_or(200).div_ceil(6));
+    let count = seeds(200).count().div_ceil(6);
     let (mut counts, mut failed) = ([0; 4], Vec::new());
-    for seed in first..first + count {
+    for seed in seeds(200).take(count) {
         match std::panic::catch_unwind(|| ProgramFaultRun::new(seed).run()) {
             Ok(more) => counts = std::array::from_fn(|at| counts[at] + more[at]),
             Err(_) => failed.push(seed),
