@@ -6,12 +6,12 @@ mod cases;
 use dayfly_simulation::durability::{run_seeds, run_seeds_with_long_ttls};
 use dayfly_simulation::instance::CoreFactory;
 
-use crate::random::env_number;
+use crate::random::seeds;
 
 #[test]
 fn acknowledged_writes_are_never_lost() {
-    let (first, count) = (env_number("DAYFLY_FIRST_SEED").unwrap_or(0), env_number("DAYFLY_SEEDS").unwrap_or(200));
-    let report = run_seeds(first..first + count, &CoreFactory);
+    let count = seeds(200).count();
+    let report = run_seeds(seeds(200), &CoreFactory);
     println!("{report}");
     assert!(report.violations.is_empty(), "broken invariants: {:?}", report.violations.keys());
     assert!(count < 200 || report.situations.values().all(|count| *count > 0), "a situation never occurred");
@@ -19,8 +19,7 @@ fn acknowledged_writes_are_never_lost() {
 
 #[test]
 fn invariants_hold_with_ttls_that_outlast_folding() {
-    let (first, count) = (env_number("DAYFLY_FIRST_SEED").unwrap_or(0), env_number("DAYFLY_SEEDS").unwrap_or(200));
-    let report = run_seeds_with_long_ttls(first..first + count);
+    let report = run_seeds_with_long_ttls(seeds(200));
     assert!(report.violations.is_empty(), "{report}");
 }
 
@@ -54,6 +53,7 @@ fn seeds_that_found_faults_pass() {
         (707_138, "the fallbacks of a whole key share the deadline of a deleted TTL"),
         (807_389, "a deleted TTL returns while a replica bootstraps"),
         (808_221, "a retry overwrites a value while its first attempt is being deleted"),
+        (905_840, "a counter reports a window that was deleted before another one"),
         (1_000_350, "an increment that raced with a deletion counts in a later window"),
         (1_000_448, "removing a deleted TTL leaves a map field without a deadline"),
         (1_001_402, "removing a deleted TTL leaves a retried value without a deadline"),

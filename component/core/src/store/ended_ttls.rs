@@ -171,9 +171,13 @@ impl Store {
 
     /// Returns whether the lifetime that began at `born` is known to have been deleted.
     pub fn has_seen_deleted(&self, cell: &Cell, element: &[u8], born: Timestamp) -> bool {
-        let item = scope_of(cell, element);
-        self.ended_ttls.ended.get(&item).is_some_and(|it| it.deleted.contains(&born))
-            || self.tombstones(item).iter().any(|(_, it)| it.ttl.born == born)
+        self.ended_ttls.ended.get(&scope_of(cell, element)).is_some_and(|it| it.deleted.contains(&born))
+            || self.deleted_at(cell, element, born).is_some()
+    }
+
+    /// Returns when the lifetime that began at `born` was last deleted, if it has a tombstone.
+    pub(super) fn deleted_at(&self, cell: &Cell, element: &[u8], born: Timestamp) -> Option<Stamp> {
+        self.tombstones(scope_of(cell, element)).iter().rfind(|(_, it)| it.ttl.born == born).map(|(_, it)| it.stamp)
     }
 
     /// Schedules a check of the items that a new tombstone names.

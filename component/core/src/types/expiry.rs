@@ -108,7 +108,16 @@ pub fn item_deadline(store: &Store, cell: &Cell, element: &[u8]) -> Option<Times
         return Some(sole.expiry.at);
     }
     let item = store.item(cell, element);
-    deadline_of(store, &item, (cell, element)).or_else(|| item.fallback_deadline())
+    deadline_of(store, &item, (cell, element)).or_else(|| fallback_deadline(store, &item, cell))
+}
+
+/// Returns the fallback deadline of the value that a read shows.
+fn fallback_deadline(store: &Store, item: &TtlItem<'_>, cell: &Cell) -> Option<Timestamp> {
+    item.fallbacks().next()?;
+    match cell.leaf {
+        DataType::LwwRegister => item.fallback_of(ItemPiece::Entry(register::last_write(store, store.find(cell)?)?)),
+        _ => item.fallback_deadline(),
+    }
 }
 
 fn deadline_of(store: &Store, item: &TtlItem<'_>, (cell, element): (&Cell, &[u8])) -> Option<Timestamp> {

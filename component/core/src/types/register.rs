@@ -54,11 +54,16 @@ pub fn winning_claim(store: &Store, cell: CellRef) -> Option<EntryRef> {
     store.visible(cell).min_by_key(order)
 }
 
-/// Appends the value with the latest timestamp to `json`. The highest writer id breaks ties.
-pub fn read_last(store: &Store, cell: CellRef, json: &mut String) {
+/// Returns the unexpired entry with the latest timestamp. The highest writer id breaks ties.
+pub fn last_write(store: &Store, cell: CellRef) -> Option<EntryRef> {
     // Timestamps are stored big-endian, so they can be compared as bytes.
     let order = |entry: &_| (&store.payload(*entry)[..Stamp::BYTES], store.dot(*entry));
-    let last = store.visible(cell).max_by_key(order).expect("a visible cell has an entry");
+    store.visible(cell).max_by_key(order)
+}
+
+/// Appends the value of the last write to `json`.
+pub fn read_last(store: &Store, cell: CellRef, json: &mut String) {
+    let last = last_write(store, cell).expect("a visible cell has an entry");
     json.push_str(as_text(&store.payload(last)[Stamp::BYTES..]));
 }
 

@@ -4,11 +4,9 @@
 //! deadline, it is extended by a TTL that was set before it passed, but not by a window.
 
 use super::{ExpiryEntry, ItemPiece, Lifetime, TtlItem, precedes};
-use crate::ids::clock::Stamp;
 use crate::ids::dot::Dot;
 use crate::store::EntryRef;
 use crate::time::Timestamp;
-use crate::values::cell::DataType;
 use crate::values::payload::expiry::{Cover, Expiry, LifetimeSpan};
 
 impl Lifetime {
@@ -140,23 +138,14 @@ impl TtlItem<'_> {
     }
 
     /// Returns the fallback deadline of `piece`, if that applies.
-    fn fallback_of(&self, piece: ItemPiece) -> Option<Timestamp> {
+    pub fn fallback_of(&self, piece: ItemPiece) -> Option<Timestamp> {
         self.listed_deadline(piece).filter(|_| self.lifetime_of(piece).is_none())
     }
 
     /// Returns when the item expires, if all of its unexpired values have a fallback deadline.
     pub fn fallback_deadline(&self) -> Option<Timestamp> {
-        self.fallbacks().next()?;
         let unexpired = self.pieces().into_iter().filter(|piece| !self.has_expired(*piece));
-        if self.cell.leaf == DataType::LwwRegister {
-            // A read shows only the last write.
-            return self.fallback_of(unexpired.max_by_key(|piece| (self.stamp_of(*piece), self.dot_of(*piece)))?);
-        }
         unexpired.map(|piece| self.fallback_of(piece)).collect::<Option<Vec<_>>>()?.into_iter().max()
-    }
-
-    fn stamp_of(&self, piece: ItemPiece) -> Option<Stamp> {
-        if let ItemPiece::Entry(entry) = piece { Some(Stamp::of_payload(self.store.payload(entry))) } else { None }
     }
 
     /// Returns the values whose fallback deadline had passed at `time`.

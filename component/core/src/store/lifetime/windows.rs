@@ -40,17 +40,19 @@ impl Lifetime {
 }
 
 impl TtlItem<'_> {
-    /// Returns the oldest running window. One that was deleted, and has returned with a concurrent
-    /// increment, comes last. Of several such windows, the newest is used.
+    /// Returns the oldest running window that was not deleted. If all were, and have returned with
+    /// concurrent increments, returns the one that was deleted last.
     ///
     /// A bounded counter uses the window that ends last. A decrement may spend the units of any
     /// window, and they could be spent again if it expired before them.
     pub(super) fn current_window(&self) -> Option<&Lifetime> {
-        self.running().min_by_key(|window| {
-            let end = (self.cell.leaf == DataType::BCounter).then_some(Reverse(window.expiry.at));
-            let is_deleted = self.store.has_seen_deleted(&self.cell, self.element, window.span.born);
-            (is_deleted, end, is_deleted.then_some(Reverse(window.span.born)))
-        })
+        let (store, cell, element) = (self.store, &self.cell, self.element);
+        let mut intact = self.running().filter(|window| !store.has_seen_deleted(cell, element, window.span.born));
+        let window = match cell.leaf {
+            DataType::BCounter => intact.min_by_key(|window| Reverse(window.expiry.at)),
+            _ => intact.next(),
+        };
+        window.or_else(|| self.running().max_by_key(|window| store.deleted_at(cell, element, window.span.born)))
     }
 
     /// Returns whether `piece` has a fallback deadline, which the current window must not replace.

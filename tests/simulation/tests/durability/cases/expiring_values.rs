@@ -135,6 +135,37 @@ fn window_that_returns_after_its_deletion_and_its_deadline_stays_expired() {
     assert_eq!(pair.read_both("pncounter"), [Value::Null, Value::Null]);
 }
 
+#[test]
+fn of_two_windows_that_return_the_one_deleted_last_is_continued() {
+    for data_type in ["gcounter", "bcounter"] {
+        let mut pair = Pair::new();
+        let (active, other) = (pair.active, pair.other);
+        let third = join(&mut pair.cluster, "third", false);
+        pair.run(5_000);
+        pair.cluster.disconnect(third);
+        pair.write(third, data_type, &hit(1, 60));
+        pair.run(1_000);
+        pair.write(active, data_type, &hit(2, 200));
+        pair.cluster.disconnect(other);
+        pair.write(other, data_type, &hit(10, 200));
+        pair.write(active, data_type, &[json!({"delete": true})]);
+
+        pair.cluster.reconnect(third);
+        pair.run(10_000);
+        pair.cluster.disconnect(third);
+        pair.write(third, data_type, &hit(100, 60));
+        pair.write(active, data_type, &[json!({"delete": true})]);
+
+        pair.cluster.reconnect(other);
+        pair.cluster.reconnect(third);
+        pair.run(10_000);
+        pair.write(active, data_type, &hit(1_000, 60));
+        assert_eq!(pair.read_both(data_type), [1_110; 2], "{data_type}");
+        pair.run(60_000);
+        assert_eq!(pair.read_both(data_type), [10; 2], "{data_type}");
+    }
+}
+
 /// Programs that are ported from Redis call `expire` only if the increment has returned 1.
 #[test]
 fn counter_resets_if_the_first_caller_sets_its_ttl() {
