@@ -66,6 +66,8 @@ fn seeds_that_found_faults_pass() {
         (11_012_367, "the record of a folded attempt is taken for a deletion"),
         (11_026_211, "the check overlooks the overwrite of a value that a concurrent one hid"),
         (12_009_690, "a tombstone names only the later of two concurrent first TTLs"),
+        (13_008_947, "a register keeps the deadline of another deleted TTL than its own"),
+        (13_012_130, "a whole key keeps the deadline of another deleted TTL than its own"),
     ] {
         let report = run_seeds(seed..seed + 1, &CoreFactory);
         assert!(report.violations.is_empty(), "{fault}: {report}");

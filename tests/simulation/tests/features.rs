@@ -218,6 +218,11 @@ fn values_of_a_retried_expire_follow_a_ttl_that_turns_out_to_be_shortened() {
     assert_seeds_pass(&[19_000_923]);
 }
 
+#[test]
+fn fallback_whose_ttl_was_removed_is_not_written_again() {
+    assert_seeds_pass(&[14_001_024, 14_002_964]);
+}
+
 /// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
 #[test]
 fn known_fault_folded_amounts_outlive_a_late_ttl() {

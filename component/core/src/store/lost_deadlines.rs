@@ -5,7 +5,7 @@
 //! removes. If a value is then left without a TTL, the item is evaluated as if that metadata were
 //! still there, and the value keeps the resulting deadline in a fallback.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::lifetime::TtlMetadata;
 use super::records::holds_records;
@@ -29,6 +29,14 @@ pub struct RemovedMetadata {
 }
 
 impl RemovedMetadata {
+    /// Returns the start of the lifetime that a request wrote this entry for.
+    fn start(&self) -> Option<Timestamp> {
+        match ExpiryPayload::of_payload(&self.payload) {
+            ExpiryPayload::Deadline(_, span) => span.map(|span| span.born),
+            ExpiryPayload::Cover(cover) => (!cover.is_weak && !cover.is_fallback()).then_some(cover.time),
+        }
+    }
+
     fn is_outdated(&self, now: Timestamp) -> bool {
         let ExpiryPayload::Deadline(expiry, span) = ExpiryPayload::of_payload(&self.payload) else { return false };
         !expiry.is_lifted && now.since_ms(span.map_or(expiry.set_at(), |span| span.written)) > AGE_MAX_MS
@@ -54,11 +62,12 @@ impl LostDeadline {
             return Vec::new();
         }
         let (cell, element) = key;
-        let former = store.item_with(cell, element, store.former_metadata(key, removed));
+        let states = store.former_states(key, removed).into_iter();
+        let states: Vec<_> = states.map(|metadata| store.item_with(cell, element, metadata)).collect();
         let mut by_deadline = BTreeMap::<Timestamp, Vec<Dot>>::new();
         for piece in pieces {
-            if let Some(at) = former.deadline_to_keep(piece, item).filter(|at| Some(*at) > item.listed_deadline(piece))
-            {
+            let latest = states.iter().filter_map(|former| former.deadline_to_keep(piece, item)).max();
+            if let Some(at) = latest.filter(|at| Some(*at) > item.listed_deadline(piece)) {
                 by_deadline.entry(at).or_default().push(item.dot_of(piece));
             }
         }
@@ -78,8 +87,10 @@ impl LostDeadline {
         if lost.dots().all(|dot| kept.includes(dot) || store.live(dot.writer).next().is_none()) {
             return Vec::new();
         }
-        let former = store.key_ttl_with(key, &store.former_metadata(item, removed), &mut DotBounds::default());
-        let expiring = former.lifetimes().chain(&former.fallbacks).filter(|own| !own.lifetime.expiry.is_lifted);
+        let states = store.former_states(item, removed).into_iter();
+        let states: Vec<_> = states.map(|it| store.key_ttl_with(key, &it, &mut DotBounds::default())).collect();
+        let lifetimes = states.iter().flat_map(|former| former.lifetimes().chain(&former.fallbacks));
+        let expiring = lifetimes.filter(|own| !own.lifetime.expiry.is_lifted);
         let all = expiring.map(|own| Self {
             item: item.clone(),
             at: own.lifetime.expiry.at,
@@ -129,9 +140,28 @@ impl Store {
                 || (counter.generation == 0 && self.item(counter, &[]).fallbacks().next().is_some()))
     }
 
-    fn former_metadata(&self, (cell, element): &ItemKey, removed: &[RemovedMetadata]) -> TtlMetadata {
+    /// Returns the item's metadata with the `removed` entries, once for each deleted TTL among
+    /// them. Together, those TTLs would merge, and each value would keep the other's deadline.
+    fn former_states(&self, item @ (cell, element): &ItemKey, removed: &[RemovedMetadata]) -> Vec<TtlMetadata> {
+        let mut deleted: BTreeSet<Timestamp> = removed.iter().filter_map(RemovedMetadata::start).collect();
+        deleted.retain(|start| self.has_seen_deleted(cell, element, *start));
+        if deleted.is_empty() {
+            return vec![self.metadata_with(item, removed.iter())];
+        }
+        let state_for = |own: &Timestamp| {
+            let is_other = |start: Timestamp| start != *own && deleted.contains(&start);
+            self.metadata_with(item, removed.iter().filter(|entry| !entry.start().is_some_and(is_other)))
+        };
+        deleted.iter().map(state_for).collect()
+    }
+
+    fn metadata_with<'r>(
+        &self,
+        (cell, element): &ItemKey,
+        removed: impl Iterator<Item = &'r RemovedMetadata>,
+    ) -> TtlMetadata {
         let mut metadata = self.decode_ttl_metadata(cell, element);
-        for entry in removed.iter().filter(|entry| !entry.is_outdated(self.now()) && !self.is_live(entry.dot)) {
+        for entry in removed.filter(|entry| !entry.is_outdated(self.now()) && !self.is_live(entry.dot)) {
             self.add_ttl_metadata(&mut metadata, cell, NO_ENTRY, entry.dot, &entry.payload);
         }
         self.rank_ttl_metadata(cell, element, metadata)

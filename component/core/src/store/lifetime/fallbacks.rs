@@ -55,7 +55,8 @@ impl TtlItem<'_> {
             Some(_unbounded) => self.was_written_with_ttl(piece, lifetime),
             None => !self.may_be_newer(piece, lifetime),
         });
-        match requested.or_else(|| self.extension_of(listed?)) {
+        // An extension ends with the TTL that made it, but the removal of a TTL is final.
+        match requested.or_else(|| self.extension_of(listed?).filter(|lifetime| lifetime.expiry.is_lifted)) {
             Some(lifetime) => (!lifetime.expiry.is_lifted).then_some(lifetime.expiry.at),
             None => listed,
         }
