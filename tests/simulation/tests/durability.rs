@@ -3,7 +3,7 @@
 
 mod cases;
 
-use dayfly_simulation::durability::{run_seeds, run_seeds_with_long_ttls};
+use dayfly_simulation::durability::{Invariant, run_seeds, run_seeds_with_long_ttls};
 use dayfly_simulation::instance::CoreFactory;
 
 use crate::random::seeds;
@@ -34,6 +34,13 @@ fn seeds_with_long_ttls_that_found_faults_pass() {
         let report = run_seeds_with_long_ttls(seed..seed + 1);
         assert!(report.violations.is_empty(), "{fault}: {report}");
     }
+}
+
+/// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
+#[test]
+fn known_fault_deleted_ttl_extends_a_new_one() {
+    let report = run_seeds_with_long_ttls(13_016_685..13_016_686);
+    assert!(report.violations.keys().eq([&Invariant::DeletionEndsTtl]), "the known fault has changed: {report}");
 }
 
 #[test]
