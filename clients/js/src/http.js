@@ -1,6 +1,7 @@
 // Sends one HTTP request. In Node it uses `node:http`, which costs a fraction of `fetch`.
 
-import { acceptsCacheOption, isFetchUnconfigured } from "./platform.js";
+import { decodeBody } from "./content-encoding.js";
+import { acceptsCacheOption, builtinModule, isFetchUnconfigured } from "./platform.js";
 
 /**
  * @typedef {{method: string, path: string, headers: Map<string, string>, body?: string, stream?: boolean}} Request
@@ -64,11 +65,10 @@ async function sendWithFetch(fetch, url, { method, path, headers, body, stream }
   return isStream ? { ...head, stream: response.body } : { ...head, text: await response.text() };
 }
 
-/** Loads the module without an import, which bundlers for other runtimes would reject. */
 function nodeClient(/** @type {string} */ url) {
   const protocol = url.startsWith("https:") ? "https" : "http";
   if (!clients.has(protocol)) {
-    const http = /** @type {any} */ (globalThis).process?.getBuiltinModule?.(protocol);
+    const http = builtinModule(protocol);
     clients.set(protocol, http && { http, agent: new http.Agent({ keepAlive: true, timeout: IDLE_MS }) });
   }
   return clients.get(protocol);
@@ -78,21 +78,52 @@ function nodeClient(/** @type {string} */ url) {
 function sendWithNode({ http, agent }, url, { method, path, headers, body }, cancellation) {
   return new Promise((resolve, reject) => {
     const fail = (/** @type {Error} */ cause) => reject(new TypeError("the request failed", { cause }));
-    const { host, hostname, port, pathname } = new URL(url);
-    // A list of headers is sent as it is, which saves Node most of its work.
-    const list = ["host", host, "cache-control", "no-cache"];
-    for (const [name, value] of headers) if (name !== "host") list.push(name, value);
-    if (method !== "GET") list.push("content-length", String(globalThis["Buffer"].byteLength(body ?? "")));
-    const target = { host: hostname.replace(/^\[|\]$/g, ""), port, path: pathname === "/" ? path : pathname + path };
-    const request = http.request({ ...target, method, headers: list, agent }, (response) => {
-      let text = "";
-      response.setEncoding("utf8");
-      response.on("data", (/** @type {string} */ chunk) => (text += chunk)).on("error", fail);
-      response.on("end", () => resolve({ status: response.statusCode, headers: new NodeHeaders(response), text }));
+    const parsed = new URL(url);
+    // With a string as the body, Node would encode the headers as UTF-8 too, and not as Latin-1.
+    const bytes = body === undefined ? undefined : globalThis["Buffer"].from(body);
+    const options = {
+      host: parsed.hostname.replace(/^\[|\]$/g, ""),
+      port: parsed.port,
+      path: parsed.pathname === "/" ? path : parsed.pathname + path,
+      method,
+      headers: requestHeaders(parsed, headers, bytes),
+      agent,
+    };
+    const request = http.request(options, (response) => {
+      /** @type {Uint8Array[]} */
+      const chunks = [];
+      response.on("data", (/** @type {Uint8Array} */ chunk) => chunks.push(chunk)).on("error", fail);
+      response.on("end", () => {
+        const head = { status: response.statusCode, headers: new NodeHeaders(response) };
+        decodeBody(chunks, head.headers.get("content-encoding")).then((text) => resolve({ ...head, text }), fail);
+      });
     });
     cancellation.onCancel = () => request.destroy();
-    request.on("error", fail).end(body);
+    request.on("error", fail).end(bytes);
   });
+}
+
+/**
+ * Adds the headers that Node's `fetch` adds, since firewalls and gateways act on them. The result
+ * must be an object: Node also accepts a list, but tracing libraries that wrap `request` garble it.
+ * @param {URL} url
+ * @param {Request["headers"]} own By lower-case name.
+ * @param {Uint8Array | undefined} body
+ */
+function requestHeaders({ host, protocol }, own, body) {
+  /** @type {Record<string, string>} */
+  const headers = {
+    host,
+    accept: "*/*",
+    "accept-encoding": protocol === "https:" ? "br, gzip, deflate" : "gzip, deflate",
+    "accept-language": "*",
+    "cache-control": "no-cache",
+    pragma: "no-cache",
+    "user-agent": "node",
+  };
+  for (const [name, value] of own) if (name !== "host" && name !== "content-length") headers[name] = value;
+  if (body) headers["content-length"] = String(body.length);
+  return headers;
 }
 
 class NodeHeaders {

@@ -27,6 +27,11 @@ export function isFetchUnconfigured() {
   return hasNodeFetch() && DISPATCHERS.every((name) => !scope[name] || testOnce(scope[name], isDefaultAgent));
 }
 
+/** Loads a module of Node without an import, which bundlers for other runtimes would reject. */
+export function builtinModule(/** @type {string} */ name) {
+  return scope.process?.getBuiltinModule?.(name);
+}
+
 function hasNodeFetch() {
   return (
     typeof scope.fetch === "function" && testOnce(scope.fetch, (it) => String(it).includes("internal/deps/undici"))

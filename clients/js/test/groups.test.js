@@ -130,13 +130,16 @@ test("every acknowledged increment counts once although replicas are killed unde
 });
 
 test("node:http replaces fetch, unless fetch has a custom dispatcher", async (t) => {
-  const agents = [];
-  const url = await serve(t, (request, response) => (agents.push(request.headers["user-agent"]), response.end("{}")));
+  const usedFetch = [];
+  const url = await serve(
+    t,
+    ({ headers }, response) => (usedFetch.push("sec-fetch-mode" in headers), response.end("{}")),
+  );
   await (await fetch(url)).text();
   await new Dayfly(url).status();
   const name = Symbol.for("undici.globalDispatcher.1");
   const standard = globalThis[name];
   globalThis[name] = new standard.constructor({ connect: { ca: "made-up" } });
   await new Dayfly(url).status().finally(() => (globalThis[name] = standard));
-  assert.deepEqual(agents, ["node", undefined, "node"]);
+  assert.deepEqual(usedFetch, [true, false, true]);
 });
