@@ -33,10 +33,12 @@ export const CACHED = [
   { key: "logo", value: Buffer.from([0, 255]) },
   { key: LONG_ID, value: "long" },
 ];
+/** A value that is stored compressed, in a namespace of its own. Fixtures have it from 0.2.0 on. */
+export const COMPRESSED = { namespace: "large", key: "page", value: "<li>Zoë</li>".repeat(10_000) };
 
 /**
- * Serves an application with the pages `/login/USER`, `/visit`, `/logout` and `/limited/ID`.
- * Returns its session store, and a function that requests a page.
+ * Serves an application with the pages `/login/USER`, `/visit`, `/note`, `/logout` and
+ * `/limited/ID`. Returns its session store, and a function that requests a page.
  */
 export async function expressSite(t, db) {
   const store = sessionStore(session, db);
@@ -53,6 +55,9 @@ export async function expressSite(t, db) {
   });
   app.get("/visit", (req, res) => {
     res.json(req.session.user ? { user: req.session.user, visits: ++req.session.visits } : {});
+  });
+  app.get("/note", (req, res) => {
+    res.json({ previous: req.session.note, note: (req.session.note = req.query.text) });
   });
   app.get("/logout", (req, res, next) => req.session.destroy((error) => (error ? next(error) : res.json({}))));
   const url = await serve(t, app);

@@ -12,6 +12,7 @@ import { setting, TEST_TIMEOUT_MS, up } from "./servers.js";
 import {
   ALGORITHMS,
   CACHED,
+  COMPRESSED,
   EXPORT,
   expressSite,
   HITS,
@@ -27,7 +28,10 @@ import {
 const STORED = fileURLToPath(new URL("../../../tests/fixtures/stored", import.meta.url));
 const RELEASES = readdirSync(STORED).filter((name) => existsSync(join(STORED, name, "adapters")));
 
-test("there is a fixture", () => assert.notDeepEqual(RELEASES, []));
+test("there is a fixture with every kind of key", () => {
+  const manifests = RELEASES.map((release) => JSON.parse(readFileSync(join(STORED, release, "adapters", MANIFEST))));
+  assert(manifests.some((manifest) => manifest.express.with_draft && manifest.has_compressed_value));
+});
 
 for (const release of RELEASES) {
   test(`the keys that ${release} wrote`, async (t) => {
@@ -38,6 +42,16 @@ for (const release of RELEASES) {
     execFileSync(setting("DAYFLY"), ["import", "-", "--url", url], { input, timeout: TEST_TIMEOUT_MS });
     const db = new Dayfly(url, LONG_TIMEOUTS);
     const site = await expressSite(t, db);
+
+    if (manifest.express.with_draft) {
+      await t.test("a draft is merged into its session", async () => {
+        const { cookie } = manifest.express.with_draft;
+        assert.deepEqual((await site.get("/note?text=new", cookie)).data, { previous: "draft", note: "new" });
+        assert.deepEqual((await site.get("/note?text=last", cookie)).data, { previous: "new", note: "last" });
+        assert.deepEqual((await site.get("/visit", cookie)).data, { user: "carl", visits: 1 });
+        await site.get("/logout", cookie);
+      });
+    }
 
     await t.test("a login is valid until its logout", async () => {
       const { id, cookie } = manifest.express.logged_in;
@@ -86,6 +100,17 @@ for (const release of RELEASES) {
           await cache.set(key, "new");
         }
         assert.deepEqual(await entriesOf(cache), new Map(CACHED.map(({ key }) => [key, "new"])));
+      });
+    }
+
+    if (manifest.has_compressed_value) {
+      await t.test("Keyv reads, lists and replaces a compressed value", async () => {
+        const { namespace, key, value } = COMPRESSED;
+        const cache = openCache(db, namespace);
+        assert.equal(await cache.get(key), value);
+        assert.deepEqual(await entriesOf(cache), new Map([[key, value]]));
+        await cache.set(key, `${value}!`);
+        assert.equal(await cache.get(key), `${value}!`);
       });
     }
 

@@ -10,6 +10,7 @@ import { setting, TEST_TIMEOUT_MS, up } from "./servers.js";
 import {
   ALGORITHMS,
   CACHED,
+  COMPRESSED,
   EXPORT,
   expressSite,
   HITS,
@@ -43,10 +44,13 @@ async function writeFixture(t, directory) {
   const db = new Dayfly(url, LONG_TIMEOUTS);
   const site = await expressSite(t, db);
   const manifest = { written_at: Date.now(), express: await writeSessions(site) };
+  manifest.express.with_draft = await writeDraft(t, url, site);
   await writeHits(db, site);
   for (const namespace of NAMESPACES) {
     for (const { key, value, ttlMs } of CACHED) assert(await openCache(db, namespace).set(key, value, ttlMs));
   }
+  assert(await openCache(db, COMPRESSED.namespace).set(COMPRESSED.key, COMPRESSED.value));
+  manifest.has_compressed_value = true;
   manifest.users_with_checkout = await writeFlags(t, db);
   const exported = execFileSync(setting("DAYFLY"), ["export", "--url", url], { timeout: TEST_TIMEOUT_MS });
   mkdirSync(directory, { recursive: true });
@@ -63,6 +67,23 @@ async function writeSessions(site) {
     logged_in: { id: anna.data.id, cookie: anna.cookie },
     logged_out: { id: ben.data.id, cookie: ben.cookie },
   };
+}
+
+/**
+ * Returns the cookie of a session to which a replica that lacked it has added a draft.
+ * @param {{after(cleanup: () => unknown): void}} t
+ * @param {string} url
+ * @param {Awaited<ReturnType<typeof expressSite>>} site
+ */
+async function writeDraft(t, url, site) {
+  const { cookie } = await site.get("/login/carl");
+  /** As in an outage, reads find no values and are not fresh. @type {typeof fetch} */
+  const fetchInOutage = async (target, request) =>
+    target.endsWith("/v1/read") ? Response.json({ values: JSON.parse(request.body) }) : fetch(target, request);
+  const isolated = await expressSite(t, new Dayfly(url, { ...LONG_TIMEOUTS, fetch: fetchInOutage }));
+  await isolated.get("/note?text=draft", cookie);
+  assert.equal((await new Dayfly(url, LONG_TIMEOUTS).page({ type: "mvregister" })).values.length, 1);
+  return { cookie };
 }
 
 async function writeHits(db, site) {

@@ -7,18 +7,24 @@ names, secrets and limits must not change. Adapters use their default prefixes, 
 the stored format.
 """
 
+import hashlib
 import json
 import subprocess
 import sys
 import time
+import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import date
 from pathlib import Path
 from typing import Any, Literal, Protocol
+from unittest.mock import patch
 
 import flask
 from django.conf import settings
 from django.contrib.sessions.middleware import SessionMiddleware
+from django.core.cache import CacheKeyWarning
 from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.test import RequestFactory, override_settings
 from limits import parse
@@ -29,6 +35,8 @@ from openfeature.client import OpenFeatureClient
 from openfeature.evaluation_context import EvaluationContext
 
 from dayfly import Client
+from dayfly._logins import Logins, Lookup
+from dayfly.django_cache import DayflyCache
 from dayfly.flask import SessionInterface
 from dayfly.limits import DayflyStorage
 from dayfly.openfeature import DayflyProvider
@@ -44,8 +52,40 @@ ALGORITHMS: tuple[Literal["fixed", "sliding"], ...] = ("fixed", "sliding")
 HITS = {"anna/ü": 3, "x" * 2000: 5}
 
 
+@dataclass(frozen=True)
+class Cached:
+    """An entry of the Django cache."""
+
+    key: str
+    value: Any
+    timeout: int | None = None
+    version: int = 1
+    # The part of an integer value that `incr` adds after it is set.
+    added: int = 0
+
+
+CACHED = (
+    Cached("cart", {"pears": 2, "tags": ("ripe", None), "due": date(2027, 1, 4)}, LIFETIME_SECONDS),
+    Cached("cart", "another version", version=2),
+    Cached("logo/ü", b"\0\xff"),
+    Cached("none", None),
+    Cached("flag", True),
+    Cached("huge", 10**30),
+    Cached("number", 7),
+    Cached("visits", 12, added=5),
+    Cached("stock", -3, LIFETIME_SECONDS, added=-10),
+    Cached("zlib", "<li>Zoë</li>" * 10_000, LIFETIME_SECONDS),
+    # This key is hashed.
+    Cached("x" * 2000, "long"),
+)
+# The random block is longer than zlib's window, so only LZMA makes its repetitions fit.
+LZMA_CACHED = Cached("lzma", hashlib.shake_128(b"stored").digest(33_000) * 3)
+# The entries by `KEY_PREFIX`. The largest is stored only once, to keep the fixture small.
+CACHES = {"": (*CACHED, LZMA_CACHED), "shop/ü": CACHED}
+
+
 class Site(Protocol):
-    """A web application with the pages `/login/USER`, `/visit` and `/logout`."""
+    """A web application with the pages `/login/USER`, `/visit`, `/note` and `/logout`."""
 
     def __call__(self, path: str, cookie: str = "") -> tuple[dict[str, Any], str]:
         """Requests a page, and returns the session's data and the browser's cookie afterwards."""
@@ -70,6 +110,8 @@ def django_site(url: str) -> Iterator[Site]:
         elif request.path.startswith("/login/"):
             request.session.cycle_key()
             request.session.update({"user": request.path.removeprefix("/login/"), "visits": 0})
+        elif request.path == "/note":
+            request.session["note"] = "draft"
         elif "user" in request.session:
             request.session["visits"] += 1
         return JsonResponse(dict(request.session.items()))
@@ -80,7 +122,21 @@ def django_site(url: str) -> Iterator[Site]:
         sent = response.cookies.get("sessionid")
         return json.loads(response.content), sent.value if sent else cookie
 
-    # `test_django.py` configures the settings when pytest collects it.
+    with django_settings(url):
+        yield get
+
+
+@contextmanager
+def django_cache(url: str, key_prefix: str) -> Iterator[DayflyCache]:
+    with django_settings(url), warnings.catch_warnings():
+        # Django warns about keys that are too long for Memcached.
+        warnings.simplefilter("ignore", CacheKeyWarning)
+        yield DayflyCache("", {"KEY_PREFIX": key_prefix})
+
+
+@contextmanager
+def django_settings(url: str) -> Iterator[None]:
+    # Under pytest, `conftest.py` has configured the settings.
     if not settings.configured:
         settings.configure(SECRET_KEY="unused")
     with override_settings(
@@ -90,7 +146,7 @@ def django_site(url: str) -> Iterator[Site]:
         DAYFLY_URL=url,
         DAYFLY_OPTIONS={"timeout": TEST_TIMEOUT, "deadline": TEST_TIMEOUT},
     ):
-        yield get
+        yield
 
 
 @contextmanager
@@ -104,6 +160,8 @@ def flask_site(url: str) -> Iterator[Site]:
             flask.session.clear()
         elif page.startswith("login/"):
             flask.session.update(user=page.removeprefix("login/"), visits=0, tagged=(1, b"2"))
+        elif page == "note":
+            flask.session["note"] = "draft"
         elif "user" in flask.session:
             # Plain JSON would not restore a tuple or bytes.
             assert flask.session["tagged"] == (1, b"2")
@@ -156,7 +214,10 @@ def write_fixture(directory: Path) -> None:
         manifest: dict[str, Any] = {"written_at": time.time_ns() // 1_000_000}
         for framework, open_site in SITES.items():
             with open_site(url) as site:
-                manifest[framework] = write_sessions(site)
+                manifest[framework] = write_sessions(site) | {"with_draft": write_draft(site)}
+        assert [type for _, type in db.keys(prefix="")].count("mvregister") == len(SITES)
+        write_caches(url)
+        manifest["has_django_cache"] = True
         write_hits(url, db)
         manifest["users_with_checkout"] = write_flags(db)
         export = subprocess.check_output([variable("DAYFLY"), "export", "--url", url], timeout=TEST_TIMEOUT)
@@ -171,6 +232,24 @@ def write_sessions(site: Site) -> dict[str, str]:
     site("/visit", logged_in)
     site("/logout", logged_out)
     return {"logged_in": logged_in, "logged_out": logged_out}
+
+
+def write_draft(site: Site) -> str:
+    """Returns the cookie of a session to which a replica that lacked it has added a draft."""
+    _, cookie = site("/login/carl")
+    with patch.object(Logins, "find", return_value=Lookup(text=None, is_undecided=True, drafts=[])):
+        site("/note", cookie)
+    return cookie
+
+
+def write_caches(url: str) -> None:
+    for key_prefix, entries in CACHES.items():
+        with django_cache(url, key_prefix) as cache:
+            for entry in entries:
+                initial = entry.value - entry.added if entry.added else entry.value
+                assert cache.set_many({entry.key: initial}, entry.timeout, entry.version) == []
+                if entry.added:
+                    assert cache.incr(entry.key, entry.added, entry.version) == entry.value
 
 
 def write_hits(url: str, db: Client) -> None:

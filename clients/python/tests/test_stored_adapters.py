@@ -5,6 +5,7 @@ import json
 import subprocess
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
@@ -18,6 +19,7 @@ from limits.strategies import STRATEGIES
 from nodes import TEST_TIMEOUT, variable
 from stored_adapters import (
     ALGORITHMS,
+    CACHES,
     EXPORT,
     HITS,
     LIFETIME_SECONDS,
@@ -25,7 +27,9 @@ from stored_adapters import (
     LIMITS_STRATEGIES,
     MANIFEST,
     SITES,
+    Cached,
     connect,
+    django_cache,
     django_site,
     empty_database,
     feature_flags,
@@ -34,10 +38,14 @@ from stored_adapters import (
 )
 
 from dayfly.django import SessionStore
+from dayfly.django_cache import DayflyCache
 from dayfly.flask import ServerSession, SessionInterface
 from dayfly.limits import AsyncDayflyStorage
 
 FIXTURES = sorted(ROOT.glob("tests/fixtures/stored/*/adapters"))
+MANIFESTS = {directory: json.loads((directory / MANIFEST).read_bytes()) for directory in FIXTURES}
+WITH_CACHE = [directory for directory in FIXTURES if MANIFESTS[directory].get("has_django_cache")]
+WITH_DRAFTS = [directory for directory in FIXTURES if "with_draft" in MANIFESTS[directory]["django"]]
 
 
 @dataclass
@@ -48,10 +56,20 @@ class Stored:
     manifest: dict[str, Any]
 
 
-@pytest.fixture(scope="module", params=FIXTURES, ids=lambda directory: directory.parent.name)
+def release_of(directory: Path) -> str:
+    return directory.parent.name
+
+
+@pytest.fixture(scope="module", params=FIXTURES, ids=release_of)
 def stored(request: pytest.FixtureRequest) -> Iterator[Stored]:
-    manifest = json.loads((request.param / MANIFEST).read_bytes())
-    export = as_if_written_now(request.param / EXPORT, manifest["written_at"])
+    with imported(request.param) as server:
+        yield server
+
+
+@contextmanager
+def imported(directory: Path) -> Iterator[Stored]:
+    manifest = MANIFESTS[directory]
+    export = as_if_written_now(directory / EXPORT, manifest["written_at"])
     with empty_database() as url:
         command = [variable("DAYFLY"), "import", "-", "--url", url]
         subprocess.run(command, input=export.encode(), check=True, timeout=TEST_TIMEOUT)
@@ -68,8 +86,9 @@ def as_if_written_now(export: Path, written_at: int) -> str:
     return "".join(json.dumps(item) + "\n" for item in items)
 
 
-def test_there_is_a_fixture() -> None:
-    assert FIXTURES
+def test_there_are_fixtures_with_every_kind_of_key() -> None:
+    assert WITH_CACHE
+    assert WITH_DRAFTS
 
 
 @pytest.mark.parametrize("framework", SITES)
@@ -102,6 +121,52 @@ def test_a_slow_flask_request_cannot_move_a_logged_out_session_to_a_new_id(store
     with connect(stored.url) as db:
         SessionInterface(db).save_session(Flask(__name__), session, response)
     assert "Set-Cookie" not in response.headers
+
+
+@pytest.mark.parametrize("directory", WITH_DRAFTS, ids=release_of)
+def test_a_draft_is_merged_into_its_session(directory: Path) -> None:
+    with imported(directory) as stored, connect(stored.url) as db:
+        for framework, open_site in SITES.items():
+            cookie = stored.manifest[framework]["with_draft"]
+            with open_site(stored.url) as site:
+                for visits in (1, 2):
+                    assert site("/visit", cookie) == ({"user": "carl", "visits": visits, "note": "draft"}, cookie)
+        assert "mvregister" not in [type for _, type in db.keys(prefix="")]
+
+
+@pytest.mark.parametrize("directory", WITH_CACHE, ids=release_of)
+def test_the_django_cache_reads_and_changes_its_entries(directory: Path) -> None:
+    items = [json.loads(line) for line in (directory / EXPORT).read_bytes().splitlines()]
+    registers = [it for it in items if it.get("type") == "lwwregister" and it["key"].startswith("django-cache/")]
+    encodings = {it["value"].partition(":")[0] for it in registers if isinstance(it["value"], str)}
+    assert encodings >= {"pickle", "zlib", "lzma"}
+
+    with imported(directory) as stored, connect(stored.url) as db:
+        for key_prefix, entries in CACHES.items():
+            with django_cache(stored.url, key_prefix) as cache:
+                for entry in entries:
+                    check_cached(cache, entry)
+        # No key is left over, which it would be if the layout had changed.
+        assert list(db.keys(prefix="django-cache/")) == []
+
+
+def check_cached(cache: DayflyCache, entry: Cached) -> None:
+    """Reads, changes and finally deletes an entry."""
+    key, version = entry.key, entry.version
+    value = cache.get(key, "missing", version)
+    assert (type(value), value) == (type(entry.value), entry.value)
+    found = cache._find(key, version)
+    assert found and (found.expires_at is None) == (entry.timeout is None)
+    assert not cache.add(key, "taken", version=version)
+    if isinstance(found.stored, int):
+        value += 100
+        assert cache.incr(key, 100, version) == value
+    assert cache.touch(key, LIFETIME_SECONDS, version)
+    assert cache.get(key, "missing", version) == value
+
+    cache.set(key, 1, None, version)
+    assert cache.incr(key, 1, version) == 2
+    assert cache.delete(key, version)
 
 
 @pytest.mark.parametrize("strategy", LIMITS_STRATEGIES)
