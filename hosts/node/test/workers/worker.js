@@ -1,5 +1,6 @@
 // The Worker under test. REPLICA enables isolate replicas, and DELAY_MS delays the home.
 
+import { shiftAlarms } from "./shifted-clock.js";
 import { noteIo } from "./frozen-clock.js";
 import { DurableObject, env } from "cloudflare:workers";
 import { connect, DayflyHome } from "dayfly-embedded/workers";
@@ -22,6 +23,7 @@ export class ObservedHome extends DayflyHome {
   constructor(ctx, env) {
     super(ctx, env);
     counts.starts++;
+    shiftAlarms(ctx.storage);
     const exec = ctx.storage.sql.exec.bind(ctx.storage.sql);
     ctx.storage.sql.exec = (query, ...values) => {
       const cursor = exec(query, ...values);

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { mkdirSync, readdirSync, writeFileSync } from "node:fs";
+import { cpSync, mkdirSync, readdirSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { build } from "esbuild";
 import workerd from "workerd";
@@ -13,12 +13,15 @@ export const OPEN = { DAYFLY_ALLOW_ANONYMOUS: true };
 
 /**
  * Starts one isolate with the Durable Objects, `home`, and others that are bound to them, `edges`.
- * With `hasHome: false`, the Worker has no such objects.
+ * With `hasHome: false`, the Worker has no such objects. `stored` is a directory whose copy becomes
+ * their storage.
  */
 export async function deploy(t, options = {}) {
   const { main = "worker.js", edges = 1, flags = [] } = options;
   const cwd = scratchDirectory();
   await bundle(main, cwd);
+  const storage = `${cwd}/storage`;
+  if (options.stored) cpSync(options.stored, storage, { recursive: true });
   const names = ["home", ...Array.from({ length: edges }, (_, index) => `edge${index}`)];
   const ports = new Map();
   for (const name of names) ports.set(name, await freePort());
@@ -32,7 +35,17 @@ export async function deploy(t, options = {}) {
   };
   await restart();
   const [home, ...others] = names.map((name) => new Isolate(`http://127.0.0.1:${ports.get(name)}`));
-  return { home, edge: others[0], edges: others, restart, output: () => server.output, pid: () => server.pid };
+  const stop = () => server.kill();
+  return {
+    home,
+    edge: others[0],
+    edges: others,
+    restart,
+    stop,
+    storage,
+    output: () => server.output,
+    pid: () => server.pid,
+  };
 }
 
 class Isolate {
