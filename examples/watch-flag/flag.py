@@ -1,5 +1,4 @@
-"""A feature flag that running services watch. In a dwflag, disable wins over a concurrent enable.
-"""
+"""A feature flag that running services watch. In a dwflag, disable wins over a concurrent enable."""
 
 import argparse
 import os

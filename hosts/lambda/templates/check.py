@@ -13,6 +13,7 @@ import hcl2
 
 DIRECTORY = pathlib.Path(__file__).parent
 
+
 def compared(where, declared, used, unused_may_be=()):
     """Prints undeclared and unused names, and returns their count."""
     wrong = [f"{where}: {name} is used but not declared" for name in sorted(used - declared)]
@@ -25,7 +26,9 @@ def check_sam(place, generated=(), has_secret=True):
     text = (DIRECTORY / place).read_text()
     code = "\n".join(line for line in text.splitlines() if not line.lstrip().startswith("#"))
     sections = dict(re.findall(r"^(\w+):\n((?:(?: .*)?\n)+)", code + "\n", re.M))
-    names = {section: set(re.findall(r"^  (\w+):$", sections[section], re.M)) for section in ("Parameters", "Resources")}
+    names = {
+        section: set(re.findall(r"^  (\w+):$", sections[section], re.M)) for section in ("Parameters", "Resources")
+    }
     used = set(re.findall(r"!Ref (\w+)(?![\w:])|\$\{(\w+)[.}]|!GetAtt (\w+)|!If(?: \[|\s+- )(\w+)", code))
     used = {name for found in used for name in found if name} - {"AWS"}
     conditions = set(re.findall(r"^  (\w+):", sections.get("Conditions", ""), re.M))

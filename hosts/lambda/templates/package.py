@@ -76,7 +76,17 @@ def package(directory, url, template, zip_name, flags):
         "AWS_DEFAULT_REGION": "eu-west-1",
     }
     sam = pathlib.Path(sys.executable).parent / "sam"
-    command = [sam, "package", *flags, "--s3-bucket", "bucket", "--template-file", copy, "--output-template-file", packaged]
+    command = [
+        sam,
+        "package",
+        *flags,
+        "--s3-bucket",
+        "bucket",
+        "--template-file",
+        copy,
+        "--output-template-file",
+        packaged,
+    ]
     outcome = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120)
     return outcome, packaged.read_text() if packaged.exists() else ""
 
