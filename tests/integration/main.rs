@@ -5,7 +5,6 @@
 mod bucket;
 #[cfg(feature = "all-hosts")]
 mod deployments;
-mod guarantees;
 #[cfg(feature = "all-hosts")]
 mod hosted;
 #[cfg(feature = "all-hosts")]

@@ -54,7 +54,7 @@ impl SeaweedFs {
     }
 
     fn spawn(&self, port: u16) -> Result<Child> {
-        let missing = || format!("{PROGRAM_VARIABLE} must name a program: run `cargo xtask test-bucket`");
+        let missing = || format!("{PROGRAM_VARIABLE} must name a program: run `cargo xtask test --ci`");
         let mut weed = Command::new(std::env::var_os(PROGRAM_VARIABLE).with_context(missing)?);
         fs::create_dir_all(&self.directory)?;
         weed.env_clear().envs([("AWS_ACCESS_KEY_ID", KEY), ("AWS_SECRET_ACCESS_KEY", SECRET)]);

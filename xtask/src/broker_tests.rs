@@ -38,12 +38,17 @@ impl BrokerTestArgs {
             false => Installation::system()?,
         };
         let mut build = quick_build::cargo(workspace, component, "build");
-        build.args(["--bins", "--test", INTEGRATION]);
+        build.arg("--bins").args(cargo_flags());
         let filters: Vec<&str> = self.filters.iter().map(String::as_str).collect();
         let job = job(installation, workspace, &TestBinary::build(&mut build)?, &filters)?;
         let none = || Command::new("none");
         harness::run_all(workspace, vec![job], &none(), &[none()], &mut TestCounts::default())
     }
+}
+
+/// Returns the arguments with which cargo builds the tests of [`job`].
+pub fn cargo_flags() -> [String; 3] {
+    MODULES.map(|(package, _)| format!("--test={package}{INTEGRATION}"))
 }
 
 /// Starts a single-node and a three-node broker, and returns a job that runs the tests on them.

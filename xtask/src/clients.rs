@@ -4,23 +4,15 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 
-use crate::component::BuiltComponent;
-use crate::harness::{self, Job};
-use crate::lambda::{Bootstrap, Packager};
+use crate::harness::Job;
 use crate::local::LocalCluster;
-use crate::program::DayflyBinary;
 use crate::pypi::Virtualenv;
-use crate::rabbitmq::{RabbitMq, RabbitMqNodes};
-use crate::spin::SpinPackage;
-use crate::test_counts::TestCounts;
-use crate::toolchain::{Toolchain, ToolchainKind};
 use crate::workspace::Workspace;
-use crate::{command, conda, debian, embedded, program};
+use crate::{command, conda, debian, embedded, npm};
 
 /// Hypothesis is pinned because its version determines which test cases a seed generates.
 const HYPOTHESIS: &str = "hypothesis==6.177.3";
@@ -57,8 +49,8 @@ const PYTHON_TOOLS: [&str; 26] = [
 /// The versions of Node.js that Lambda has runtimes for.
 const LAMBDA_NODES: [&str; 2] = ["nodejs=22", "nodejs=24"];
 
-/// Time limit for installing one suite's npm dependencies.
-const INSTALL_LIMIT: Duration = Duration::from_secs(900);
+/// Environment variable that restricts the npm scripts to the test files whose name contains it.
+const FILE_VARIABLE: &str = "DAYFLY_TEST_FILE";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ClientSuite {
@@ -72,9 +64,12 @@ pub enum ClientSuite {
     Runtimes,
     /// hosts/node/workers, in Cloudflare's runtime
     Workers,
-    /// clients/python, the client commands behind a gateway (tests/api), the lints of
-    /// packaging/tests, and the Prometheus alerts
+    /// clients/python
     Python,
+    /// tests/api: the client commands behind a gateway
+    Gateway,
+    /// packaging/monitoring: the Prometheus alerts
+    Alerts,
     /// tests/web: the web console and the examples, in Chromium
     Web,
     /// tests/web/lobby-outage.js: an example under load, through an outage of a three-node broker
@@ -84,58 +79,42 @@ pub enum ClientSuite {
 }
 
 impl ClientSuite {
-    /// Installs the suite's tools, and returns the job that runs it against `program`. The caller
-    /// builds the packages: the Node.js host for its suites, and Lambda and Spin for `Web` and
-    /// `Workers`.
-    pub fn job(self, workspace: &Workspace, program: &Path) -> Result<Job<'static>> {
-        let label = format!("clients-{self:?}").to_lowercase();
-        let mut commands = match self {
-            Self::Js => vec![npm_script(workspace, "clients/js", "test")?],
-            Self::Embedded => vec![embedded_tests(workspace)?],
-            Self::LambdaNodes => lambda_node_tests(workspace)?,
-            Self::Runtimes => vec![runtime_tests(workspace)?],
-            Self::Workers => vec![npm(workspace, embedded::DIRECTORY, "run test:workers")],
-            Self::Python => python(workspace)?,
-            Self::Web => vec![require_nginx().and_then(|()| npm_script(workspace, "tests/web", "test"))?],
-            Self::Outage => vec![npm_script(workspace, "tests/web", "test:outage")?],
-            Self::Schemathesis => return schemathesis(workspace, label, program.to_owned()),
-        };
-        for command in &mut commands {
-            command.env("DAYFLY", program);
-        }
-        Ok(Job::of_commands(label, commands))
+    pub fn label(self) -> String {
+        format!("clients-{self:?}").to_lowercase()
     }
-}
 
-/// `cargo xtask test-clients`: runs the given suites, or all of them if none is given. A failing
-/// suite does not stop the others.
-pub fn test(
-    workspace: &Workspace,
-    forced: Option<ToolchainKind>,
-    choice: &program::BinaryArgs,
-    suites: &[ClientSuite],
-) -> Result<()> {
-    let suites = if suites.is_empty() { ClientSuite::value_variants() } else { suites };
-    let toolchain = || Toolchain::find(workspace, forced);
-    let program = choice
-        .or_else(|| DayflyBinary::build_for_tests(workspace, &BuiltComponent::build(workspace, &toolchain()?)?))?;
-    // This command is never run. It only collects environment variables for the suites.
-    let mut common = Command::new("none");
-    let has_any = |wanted: &[ClientSuite]| wanted.iter().any(|suite| suites.contains(suite));
-    if has_any(&[ClientSuite::Embedded, ClientSuite::LambdaNodes, ClientSuite::Runtimes, ClientSuite::Workers]) {
-        embedded::build(workspace, &toolchain()?)?;
+    /// Installs the suite's tools, and returns the job that runs it against `program`, once for each
+    /// filter. The caller builds the packages that it needs.
+    pub fn job(self, workspace: &Workspace, program: &Path, filters: &[&str]) -> Result<Job<'static>> {
+        if self == Self::Schemathesis {
+            return schemathesis(workspace, self.label(), program.to_owned());
+        }
+        let mut commands = Vec::new();
+        for filter in filters {
+            for mut command in self.commands(workspace, filter)? {
+                command.env("DAYFLY", program).env(FILE_VARIABLE, filter);
+                commands.push(command);
+            }
+        }
+        Ok(Job::of_commands(self.label(), commands))
     }
-    if has_any(&[ClientSuite::Web, ClientSuite::Workers]) && choice.program.is_none() {
-        export_platforms(workspace, &toolchain()?, &mut common)?;
+
+    fn commands(self, workspace: &Workspace, filter: &str) -> Result<Vec<Command>> {
+        let command = match self {
+            Self::Js => npm_script(workspace, "clients/js", "test")?,
+            Self::Embedded => embedded_tests(workspace)?,
+            Self::LambdaNodes => return lambda_node_tests(workspace),
+            Self::Runtimes => runtime_tests(workspace)?,
+            Self::Workers => npm::script(workspace, embedded::DIRECTORY, "test:workers"),
+            Self::Python => pytest(workspace, &["-k", filter])?,
+            Self::Gateway => pytest(workspace, &["-k", filter, "-p", "no:cacheprovider", "../../tests/api"])?,
+            Self::Alerts => alert_tests(workspace)?,
+            Self::Web => require_nginx().and_then(|()| npm_script(workspace, "tests/web", "test"))?,
+            Self::Outage => npm_script(workspace, "tests/web", "test:outage")?,
+            Self::Schemathesis => return Ok(Vec::new()),
+        };
+        Ok(vec![command])
     }
-    let jobs = suites.iter().map(|suite| suite.job(workspace, program.path())).collect::<Result<_>>()?;
-    let needs_broker = suites != [ClientSuite::Schemathesis];
-    let rabbitmq = needs_broker.then(|| RabbitMq::start_fresh(workspace, "rabbitmq-clients")).transpose()?;
-    let nodes = suites.contains(&ClientSuite::Outage).then(|| RabbitMqNodes::start_for_tests(workspace)).transpose()?;
-    nodes.iter().try_for_each(|nodes| nodes.export_to(&mut common))?;
-    let mut lane = Command::new("none");
-    rabbitmq.iter().for_each(|rabbitmq| rabbitmq.export_to(&mut lane));
-    harness::run_all(workspace, jobs, &common, &[lane], &mut TestCounts::default())
 }
 
 /// Installs the virtualenv for all Python tests, in which the checkout's client is importable.
@@ -148,17 +127,6 @@ pub fn python_tools(workspace: &Workspace) -> Result<Virtualenv> {
     Ok(tools)
 }
 
-/// Builds the Lambda and Spin packages and their emulators, and exports the package paths to
-/// `command`. Some of the examples run on these platforms.
-pub fn export_platforms(workspace: &Workspace, toolchain: &Toolchain, command: &mut Command) -> Result<()> {
-    let component = BuiltComponent::build(workspace, toolchain)?;
-    let program = DayflyBinary::build_for_tests(workspace, &component)?;
-    let packager = Packager::new(workspace, Bootstrap::OfQuickBuild);
-    packager.export_to(&packager.package_x86_64(&program)?, command)?;
-    SpinPackage::package_newest(workspace, toolchain, &component)?.export_to(command);
-    Ok(())
-}
-
 /// Installs nginx without starting its service, and openssl for its test certificate.
 fn require_nginx() -> Result<()> {
     debian::require(&[("openssl", "openssl")])?;
@@ -166,21 +134,10 @@ fn require_nginx() -> Result<()> {
     debian::find_or_install("nginx", "nginx", debian::install_servers, find)
 }
 
-fn npm(workspace: &Workspace, directory: &str, line: &str) -> Command {
-    let mut npm = Command::new("npm");
-    npm.current_dir(workspace.root.join(directory)).args(line.split(' '));
-    npm
-}
-
-pub fn npm_install(workspace: &Workspace, directory: &str) -> Result<()> {
-    debian::require(&[("npm", "npm")])?;
-    command::run_within(&mut npm(workspace, directory, "ci --no-audit --no-fund"), INSTALL_LIMIT)
-}
-
 fn npm_script(workspace: &Workspace, directory: &str, script: &str) -> Result<Command> {
     debian::require(&[("chromium", "chromium")])?;
-    npm_install(workspace, directory)?;
-    let mut test = npm(workspace, directory, &format!("run {script}"));
+    npm::install(workspace, directory)?;
+    let mut test = npm::script(workspace, directory, script);
     test.env("DAYFLY_TEST_CHROMIUM", command::find("chromium").context("chromium is not on the PATH")?);
     test.env("DAYFLY_TEST_PYTHON", python_tools(workspace)?.path("python"));
     Ok(test)
@@ -188,7 +145,7 @@ fn npm_script(workspace: &Workspace, directory: &str, script: &str) -> Result<Co
 
 fn embedded_tests(workspace: &Workspace) -> Result<Command> {
     debian::require(&[("openssl", "openssl")])?;
-    Ok(npm(workspace, embedded::DIRECTORY, "test"))
+    Ok(npm::script(workspace, embedded::DIRECTORY, "test"))
 }
 
 fn lambda_node_tests(workspace: &Workspace) -> Result<Vec<Command>> {
@@ -207,33 +164,14 @@ fn lambda_node_tests(workspace: &Workspace) -> Result<Vec<Command>> {
 
 fn runtime_tests(workspace: &Workspace) -> Result<Command> {
     let directory = format!("{}/test/runtimes", embedded::DIRECTORY);
-    npm_install(workspace, &directory)?;
-    Ok(npm(workspace, &directory, "test"))
+    npm::install(workspace, &directory)?;
+    Ok(npm::script(workspace, &directory, "test"))
 }
 
-fn python(workspace: &Workspace) -> Result<Vec<Command>> {
-    let tools = python_tools(workspace)?;
-    let command = |(tool, line): (&str, &str)| {
-        let mut tool = tools.command(tool)?;
-        tool.current_dir(workspace.root.join("clients/python")).args(line.split(' '));
-        Ok(tool)
-    };
-    let lines = [
-        (
-            "ruff",
-            "format --check --config pyproject.toml . ../../packaging ../../tests/api ../../examples/feature-flags",
-        ),
-        ("ruff", "check --config pyproject.toml . ../../packaging ../../tests/api ../../examples/feature-flags"),
-        ("ruff", "format --check --config pyproject.toml ../../tests/lambda ../../hosts/lambda/templates/layer"),
-        ("ruff", "format --check --config pyproject.toml ../../tests/applications"),
-        ("ruff", "check --config pyproject.toml ../../tests/applications"),
-        ("ruff", "check --config pyproject.toml ../../tests/lambda ../../hosts/lambda/templates/layer"),
-        ("mypy", "--strict"),
-        ("mypy", "--strict ../../tests/lambda ../../hosts/lambda/templates/layer"),
-        ("pytest", "--quiet -rfEs"),
-        ("pytest", "--quiet -rfEs -p no:cacheprovider ../../tests/api"),
-    ];
-    lines.into_iter().map(command).chain([alert_tests(workspace)]).collect()
+fn pytest(workspace: &Workspace, arguments: &[&str]) -> Result<Command> {
+    let mut pytest = python_tools(workspace)?.command("pytest")?;
+    pytest.current_dir(workspace.root.join("clients/python")).args(["--quiet", "-rfEs"]).args(arguments);
+    Ok(pytest)
 }
 
 fn alert_tests(workspace: &Workspace) -> Result<Command> {

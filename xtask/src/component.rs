@@ -35,6 +35,7 @@ impl ComponentProfile {
 pub const VARIABLE: &str = "DAYFLY_COMPONENT";
 
 pub struct BuiltComponent {
+    pub profile: ComponentProfile,
     pub path: PathBuf,
     pub bytes: Vec<u8>,
 }
@@ -58,17 +59,12 @@ impl BuiltComponent {
             bytes.len().div_ceil(1000),
             toolchain.description(),
         );
-        Ok(Self { path, bytes })
+        Ok(Self { profile, path, bytes })
     }
 }
 
-/// Returns a package as the component that is shipped.
-pub fn build(workspace: &Workspace, toolchain: &Toolchain, package: &str, features: &[&str]) -> Result<Vec<u8>> {
-    compile(workspace, toolchain, ComponentProfile::Shipped, package, features)
-}
-
 /// Compiles a package to a core module and returns it encoded as a component.
-fn compile(
+pub fn compile(
     workspace: &Workspace,
     toolchain: &Toolchain,
     profile: ComponentProfile,

@@ -9,20 +9,24 @@ use anyhow::{Result, ensure};
 use crate::component::BuiltComponent;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
-use crate::{command, debian, host_component};
+use crate::{command, host_component, npm};
 
 pub const DIRECTORY: &str = "hosts/node";
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Builds and transpiles both components, so that the package can be imported in place. Returns
-/// its directory.
+/// Builds and transpiles the components that are shipped, so that the package can be imported in
+/// place. Returns its directory.
 pub fn build(workspace: &Workspace, toolchain: &Toolchain) -> Result<PathBuf> {
-    let components = [BuiltComponent::build(workspace, toolchain)?, host_component::build(workspace, toolchain)?];
+    let replica = BuiltComponent::build(workspace, toolchain)?;
+    transpile(workspace, &replica, &host_component::build(workspace, toolchain, replica.profile)?)
+}
+
+/// Like [`build`], for components that are already built.
+pub fn transpile(workspace: &Workspace, replica: &BuiltComponent, host: &BuiltComponent) -> Result<PathBuf> {
+    npm::install(workspace, DIRECTORY)?;
     let directory = workspace.root.join(DIRECTORY);
-    install_dependencies(&directory)?;
-    let paths = components.map(|component| component.path);
-    command::run(Command::new("node").current_dir(&directory).arg("build/index.js").args(paths))?;
+    command::run(Command::new("node").current_dir(&directory).arg("build/index.js").args([&replica.path, &host.path]))?;
     Ok(directory)
 }
 
@@ -39,17 +43,4 @@ pub fn pack(workspace: &Workspace, output: &Path) -> Result<PathBuf> {
     let tarball = output.join(expected);
     eprintln!("xtask: {} is ready", workspace.display_path(&tarball));
     Ok(tarball)
-}
-
-/// Runs `npm ci`, unless it has already succeeded with the current lock file.
-fn install_dependencies(directory: &Path) -> Result<()> {
-    debian::require(&[("npm", "npm")])?;
-    let lock = fs::read(directory.join("package-lock.json"))?;
-    let marker = directory.join("node_modules/.installed-lock.json");
-    if !fs::read(&marker).is_ok_and(|installed| installed == lock) {
-        let install = ["ci", "--include=dev", "--no-audit", "--no-fund"];
-        command::capture(Command::new("npm").current_dir(directory).args(install))?;
-        fs::write(marker, lock)?;
-    }
-    Ok(())
 }

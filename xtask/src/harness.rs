@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use crate::command;
-use crate::test_counts::TestCounts;
+use crate::test_counts::{FinishedJob, TestCounts};
 use crate::workspace::Workspace;
 
 /// Time limit for one command, after which it is assumed to hang.
@@ -163,7 +163,7 @@ impl JobPool<'_> {
         // The lock also keeps the outputs of two jobs apart.
         let mut counts = lock(&self.counts);
         counts.add_output(&printed);
-        counts.add_job(&label, time);
+        counts.jobs.push(FinishedJob { label: label.clone(), time, has_passed: outcome.is_ok() });
         print!("{printed}");
         println!("-- {label} {} in {:.1} s", if outcome.is_ok() { "finished" } else { "FAILED" }, time.as_secs_f64());
         if let Err(error) = outcome {
@@ -219,7 +219,8 @@ mod tests {
         let error = outcome.expect_err("one fails").to_string();
         assert!(error.contains("1 of 2 jobs failed") && error.contains("ill: "), "{error}");
         assert!(error.contains("| the cause"), "{error}");
-        assert_eq!(counts, TestCounts { passed: 4, failed: 2, ..TestCounts::default() });
+        assert_eq!((counts.passed, counts.failed), (4, 2));
+        assert!(counts.jobs.iter().all(|job| job.has_passed == (job.label == "well")), "{counts:?}");
     }
 
     #[test]

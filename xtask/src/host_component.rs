@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use crate::component::{self, BuiltComponent};
+use crate::component::{self, BuiltComponent, ComponentProfile};
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
@@ -15,10 +15,10 @@ pub const GOLDEN: &str = "tests/fixtures/golden/host.wit";
 pub const IMPORTS: [&str; 4] =
     ["dayfly:replica", "wasi:clocks/monotonic-clock", "wasi:clocks/wall-clock", "wasi:random/random"];
 
-pub fn build(workspace: &Workspace, toolchain: &Toolchain) -> Result<BuiltComponent> {
-    let bytes = component::build(workspace, toolchain, PACKAGE, &[])?;
-    let path = workspace.target.join("component").join("dayfly-host.wasm");
+pub fn build(workspace: &Workspace, toolchain: &Toolchain, profile: ComponentProfile) -> Result<BuiltComponent> {
+    let bytes = component::compile(workspace, toolchain, profile, PACKAGE, &[])?;
+    let path = workspace.target.join(profile.name()).join("dayfly-host.wasm");
     component::write_if_changed(&path, &bytes)?;
     eprintln!("xtask: {}, {} kB", workspace.display_path(&path), bytes.len().div_ceil(1000));
-    Ok(BuiltComponent { path, bytes })
+    Ok(BuiltComponent { profile, path, bytes })
 }

@@ -4,6 +4,7 @@
 mod artifact;
 mod bench;
 mod broker_tests;
+mod check;
 mod clients;
 mod command;
 mod component;
@@ -21,6 +22,7 @@ mod local;
 mod matrix;
 mod members;
 mod mutations;
+mod npm;
 mod object_stores;
 mod packages;
 mod program;
@@ -93,6 +95,11 @@ enum XtaskCommand {
     /// Starts a private RabbitMQ. The output ends with the result of each scenario on each host,
     /// and the totals: `N passed, N failed, N skipped`.
     Test(suite::TestArgs),
+    /// Find mistakes without a build: formatting, the JavaScript and Python lints and types, outdated
+    /// mutations, broken links in the manual, and undeclared error codes.
+    ///
+    /// Installs the tools from npm and PyPI. Needs Node.js 20 or later, and Python.
+    Check,
     /// Run clippy and rustdoc on all code, and check each library alone, as `test --all` does.
     Lint,
     /// Test installation from a git URL and from the source package, with a write and a read on
@@ -101,27 +108,9 @@ enum XtaskCommand {
     /// Installs the current contents of the files tracked by git into a temporary directory, and
     /// removes it afterwards. Takes a few minutes longer than a build.
     TestInstall,
-    /// Test and lint the clients, the web console, the examples and the OpenAPI spec.
-    ///
-    /// Installs Chromium and the test tools from npm and PyPI, and starts a private RabbitMQ. Needs
-    /// Node.js 20 or later. With --program, the `web` suite needs lambda-platform and spin-emulator
-    /// next to that binary, and the Lambda and Spin package directories in DAYFLY_TEST_LAMBDA and
-    /// DAYFLY_SPIN_PACKAGE.
-    TestClients {
-        /// Run only these suites.
-        suites: Vec<clients::ClientSuite>,
-        #[command(flatten)]
-        program: program::BinaryArgs,
-    },
     /// Build the packages, install each in a clean environment, and run a cluster there. Needs root
     /// on Debian.
     TestPackages(program::BinaryArgs),
-    /// Run only the tests of --data s3://… and --broker s3://…, against Garage and SeaweedFS, which
-    /// are installed from conda-forge.
-    TestBucket {
-        /// Run only tests whose name contains this text.
-        filter: Option<String>,
-    },
     /// Run only the RabbitMQ tests, against the system's RabbitMQ or the current release.
     TestBroker(broker_tests::BrokerTestArgs),
     /// Build target/release/dayfly, with the replica component embedded, as
@@ -176,7 +165,7 @@ enum XtaskCommand {
         /// The name of the fixture: the version, or its commit.
         name: String,
         /// The fixture whose requests and expected contents are copied.
-        #[arg(long, value_name = "NAME", default_value = "a27edd1b")]
+        #[arg(long, value_name = "NAME", default_value = "34170a28")]
         like: String,
     },
     /// Run a local RabbitMQ for trying Dayfly. Ctrl-C stops it; its data stays in the `target`
@@ -282,7 +271,9 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
             let profile = if quick { ComponentProfile::Quick } else { ComponentProfile::Shipped };
             BuiltComponent::build_as(&workspace, &find_toolchain()?, profile)?;
         }
-        XtaskCommand::HostComponent => drop(host_component::build(&workspace, &find_toolchain()?)?),
+        XtaskCommand::HostComponent => {
+            drop(host_component::build(&workspace, &find_toolchain()?, ComponentProfile::Shipped)?)
+        }
         XtaskCommand::Build => drop(build_program()?),
         XtaskCommand::Emulators => {
             quick_build::build_binaries(&workspace, &build_component()?)?;
@@ -300,10 +291,9 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
             eprintln!("xtask: this build is unoptimised; `cargo xtask up --release` runs faster");
             return Err(program.exec(&arguments));
         }
-        XtaskCommand::Test(args) => return Ok(Suite::new(&workspace, toolchain, args).run()),
+        XtaskCommand::Test(args) => return Ok(Suite::new(&workspace, toolchain, &args)?.run()),
+        XtaskCommand::Check => check::run(&workspace)?,
         XtaskCommand::Lint => lint::run(&workspace, &find_toolchain()?)?,
-        XtaskCommand::TestClients { suites, program } => clients::test(&workspace, toolchain, &program, &suites)?,
-        XtaskCommand::TestBucket { filter } => object_stores::test(&workspace, &find_toolchain()?, filter.as_deref())?,
         XtaskCommand::TestBroker(arguments) => arguments.run(&workspace, &build_component()?)?,
         XtaskCommand::TestPackages(program) => {
             let program = program.or_else(|| DayflyBinary::build_for_tests(&workspace, &build_component()?))?;

@@ -6,13 +6,52 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use crate::test_binary::INTEGRATION;
+use crate::test_binary::{self, INTEGRATION};
 use crate::workspace::Workspace;
 use crate::{command, quick_build};
 
 /// Fails if a manifest has a target whose tests `cargo test` would skip.
 pub fn check_targets(workspace: &Workspace) -> Result<()> {
     check_packages(&metadata(workspace)?)
+}
+
+/// A target that has tests.
+pub struct TestTarget {
+    /// The argument with which `cargo test` builds it.
+    pub cargo_flag: String,
+    pub job_labels: Vec<String>,
+}
+
+/// Returns the test targets of all packages.
+pub fn test_targets(workspace: &Workspace) -> Result<Vec<TestTarget>> {
+    let mut targets = Vec::new();
+    for package in metadata(workspace)?["packages"].as_array().context("`cargo metadata` lists no packages")? {
+        let manifest = Path::new(package["manifest_path"].as_str().context("a package has no manifest")?);
+        for target in package["targets"].as_array().context("a package has no targets")? {
+            if target["test"] == true {
+                targets.push(test_target(&manifest.with_file_name(""), target)?);
+            }
+        }
+    }
+    Ok(targets)
+}
+
+fn test_target(package: &Path, target: &Value) -> Result<TestTarget> {
+    let name = target["name"].as_str().context("a target has no name")?;
+    let cargo_flag = match target["kind"][0].as_str() {
+        Some(kind @ ("test" | "bin")) => format!("--{kind}={name}"),
+        _ => "--lib".to_owned(),
+    };
+    if !test_binary::has_job_per_module(package, name) {
+        return Ok(TestTarget { cargo_flag, job_labels: vec![test_binary::job_label(package, name)] });
+    }
+    let main = fs::read_to_string(target["src_path"].as_str().context("a target has no source file")?)?;
+    let job_labels = declared_modules(&main).map(|module| test_binary::job_label(package, module)).collect();
+    Ok(TestTarget { cargo_flag, job_labels })
+}
+
+fn declared_modules(source: &str) -> impl Iterator<Item = &str> {
+    source.lines().filter_map(|line| Some(line.strip_suffix(';')?.split_once("mod ")?.1))
 }
 
 /// Returns the packages in `crates/`.
@@ -51,7 +90,7 @@ fn check_target(target: &Value) -> Result<()> {
         let root = target["src_path"].as_str().context("a target has no source file")?;
         ensure!(target["kind"][0] != "test" && !has_tests(Path::new(root))?, "the target {name} has `test = false`");
     }
-    if name == INTEGRATION {
+    if name.as_str().is_some_and(|name| name.ends_with(INTEGRATION)) {
         check_modules(Path::new(target["src_path"].as_str().context("a target has no source file")?))?;
     }
     Ok(())
@@ -77,9 +116,8 @@ fn has_tests(file: &Path) -> Result<bool> {
     if source.contains("#[test]") || source.contains("::test]") {
         return Ok(true);
     }
-    let modules = source.lines().filter_map(|line| Some(line.strip_suffix(';')?.split_once("mod ")?.1));
     let directories = [file.with_file_name(""), file.with_extension("")];
-    for module in modules {
+    for module in declared_modules(&source) {
         let candidates = directories
             .iter()
             .flat_map(|directory| [directory.join(module).with_extension("rs"), directory.join(module).join("mod.rs")]);

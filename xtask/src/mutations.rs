@@ -6,6 +6,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -18,8 +19,16 @@ use crate::workspace::Workspace;
 /// Number of simulation seeds per mutation: enough to detect every mutation while keeping the run
 /// short.
 const SEEDS: &str = "100";
-/// Time limit for a test binary. A mutation that makes the tests hang counts as detected.
-const LIMIT: Duration = Duration::from_secs(180);
+/// The CPU time after which a test binary counts as hung, which detects the mutation. A limit in
+/// real time would let a busy machine hide a survivor.
+const CPU_SECONDS_MAX: u32 = 600;
+/// The signal that ends a process at its limit of CPU time.
+const SIGXCPU: i32 = 24;
+/// The real time after which the run fails.
+const LIMIT: Duration = Duration::from_secs(7_200);
+
+const DIRECTORY: &str = "tests/mutations";
+const CORE: &str = "component/core/src";
 
 #[derive(Debug, PartialEq, Eq)]
 struct SourceMutation {
@@ -41,7 +50,7 @@ enum MutationOutcome {
 /// if a mutation survives, does not compile or does not apply. If `simulated` is set, only the
 /// simulation tests whose name contains it are run.
 pub fn check(workspace: &Workspace, filters: &[String], simulated: Option<&str>) -> Result<()> {
-    let mut mutations = read_all(&workspace.root.join("tests/mutations"))?;
+    let mut mutations = read_all(&workspace.root.join(DIRECTORY))?;
     mutations.retain(|mutation| filters.is_empty() || filters.iter().any(|filter| mutation.name.contains(filter)));
     ensure!(!mutations.is_empty(), "no mutation matches the filters");
     let scratch = MutationWorkspace::prepare(workspace)?;
@@ -75,6 +84,21 @@ pub fn check(workspace: &Workspace, filters: &[String], simulated: Option<&str>)
     println!("{} of {} mutations detected", mutations.len() - failures.len(), mutations.len());
     ensure!(failures.is_empty(), "{}", failures.join("; "));
     Ok(())
+}
+
+/// Returns a description of each mutation that no longer applies to the core.
+pub fn outdated(root: &Path) -> Result<Vec<String>> {
+    let mutations = read_all(&root.join(DIRECTORY))?;
+    ensure!(!mutations.is_empty(), "{DIRECTORY} has no mutation");
+    let mut outdated = Vec::new();
+    for mutation in mutations {
+        let source = fs::read_to_string(root.join(CORE).join(&mutation.file));
+        let source = source.with_context(|| format!("cannot read {}", mutation.file.display()));
+        if let Err(error) = source.and_then(|source| mutation.apply(&source)) {
+            outdated.push(format!("{}: {error:#}", mutation.name));
+        }
+    }
+    Ok(outdated)
 }
 
 /// Lists the first three test names and the number of remaining ones.
@@ -165,14 +189,14 @@ impl MutationWorkspace {
         }
         copy(&workspace.root.join("tests/fixtures"), &directory.join("tests/fixtures"))?;
         let cargo = workspace.cargo().get_program().to_owned();
-        Ok(Self { directory, core: workspace.root.join("component/core/src"), cargo })
+        Ok(Self { directory, core: workspace.root.join(CORE), cargo })
     }
 
     /// Overwrites the scratch copy of the mutation's file with `change` applied to the original
     /// source.
     fn write(&self, mutation: &SourceMutation, change: impl FnOnce(String) -> Result<String>) -> Result<()> {
         let source = change(fs::read_to_string(self.core.join(&mutation.file))?)?;
-        Ok(fs::write(self.directory.join("component/core/src").join(&mutation.file), source)?)
+        Ok(fs::write(self.directory.join(CORE).join(&mutation.file), source)?)
     }
 
     /// Runs the simulation tests and, if they pass, the core's tests.
@@ -208,7 +232,8 @@ impl MutationWorkspace {
 
 fn run(program: &Path, filter: Option<&str>, directory: &Path) -> Result<MutationOutcome> {
     let log = program.with_extension("log");
-    let mut test = Command::new(program);
+    let mut test = Command::new("sh");
+    test.args(["-c", &format!(r#"ulimit -c 0 && ulimit -S -t {CPU_SECONDS_MAX} && exec "$0" "$@""#)]).arg(program);
     test.args(filter).current_dir(directory).env("CARGO_MANIFEST_DIR", directory).env("DAYFLY_SEEDS", SEEDS);
     test.env_remove("RUST_BACKTRACE").env_remove("DAYFLY_BLESS");
     test.stdout(fs::File::create(&log)?).stderr(Stdio::null());
@@ -219,7 +244,8 @@ fn run(program: &Path, filter: Option<&str>, directory: &Path) -> Result<Mutatio
     match (status, failed.is_empty()) {
         (Some(status), false) if status.success() => bail!("the test binary reported failures but exited successfully"),
         (_, false) => Ok(MutationOutcome::Detected(failed)),
-        (None, true) => Ok(MutationOutcome::Hung),
+        (None, true) => bail!("the tests did not end within {} s", LIMIT.as_secs()),
+        (Some(status), true) if status.signal() == Some(SIGXCPU) => Ok(MutationOutcome::Hung),
         (Some(status), true) if status.success() => Ok(MutationOutcome::Survived),
         (Some(status), true) => Ok(MutationOutcome::Detected(vec![format!("a crash of the test binary ({status})")])),
     }
@@ -276,20 +302,17 @@ mod tests {
         assert_eq!(SourceMutation::parse("name", &text).expect("valid mutation").replace, "");
     }
 
-    /// Mutation runs are started manually, so this test catches a stale search text as soon as the
-    /// core changes.
     #[test]
-    fn all_committed_mutations_apply() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let mutations = read_all(&root.join("tests/mutations")).expect("read the mutations");
-        assert!(!mutations.is_empty());
-        for mutation in mutations {
-            let source = fs::read_to_string(root.join("component/core/src").join(&mutation.file))
-                .expect("the mutated file exists");
-            if let Err(error) = mutation.apply(&source) {
-                panic!("{}: {error}", mutation.name);
-            }
-        }
+    fn an_outdated_mutation_is_reported() -> Result<()> {
+        let root = dayfly_test_support::ScratchPath::new("mutations");
+        [DIRECTORY, CORE].iter().try_for_each(|directory| fs::create_dir_all(root.join(directory)))?;
+        fs::write(root.join(DIRECTORY).join("name.mutation"), TEXT)?;
+        assert_eq!(outdated(&root)?.len(), 1, "the file is missing");
+        fs::write(root.join(CORE).join("a.rs"), "one\n  two")?;
+        assert_eq!(outdated(&root)?.len(), 0);
+        fs::write(root.join(CORE).join("a.rs"), "one two")?;
+        assert!(outdated(&root)?[0].starts_with("name: the mutation does not apply"));
+        Ok(())
     }
 
     #[test]

@@ -12,9 +12,12 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::component::BuiltComponent;
 use crate::harness::{self, Job};
+use crate::lambda::{Bootstrap, Packager};
 use crate::program::DayflyBinary;
 use crate::rabbitmq::RabbitMq;
+use crate::spin::SpinPackage;
 use crate::test_counts::TestCounts;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
@@ -76,11 +79,22 @@ pub fn test(workspace: &Workspace, toolchain: &Toolchain, program: &DayflyBinary
     install_test_tools()?;
     embedded::build(workspace, toolchain)?;
     let (mut common, mut lane) = (Command::new("none"), Command::new("none"));
-    clients::export_platforms(workspace, toolchain, &mut common)?;
+    export_platforms(workspace, toolchain, &mut common)?;
     let job = job(workspace, program)?;
     let rabbitmq = RabbitMq::start_fresh(workspace, "rabbitmq-packages")?;
     rabbitmq.export_to(&mut lane);
     harness::run_all(workspace, vec![job], &common, &[lane], &mut TestCounts::default())
+}
+
+/// Builds the Lambda and Spin packages and their emulators, and exports the package paths to
+/// `command`. Some of the examples run on these platforms.
+fn export_platforms(workspace: &Workspace, toolchain: &Toolchain, command: &mut Command) -> Result<()> {
+    let component = BuiltComponent::build(workspace, toolchain)?;
+    let program = DayflyBinary::build_for_tests(workspace, &component)?;
+    let packager = Packager::new(workspace, Bootstrap::OfQuickBuild);
+    packager.export_to(&packager.package_x86_64(&program)?, command)?;
+    SpinPackage::package_newest(workspace, toolchain, &component)?.export_to(command);
+    Ok(())
 }
 
 pub fn install_test_tools() -> Result<()> {

@@ -176,13 +176,28 @@ pub struct RabbitMq {
     port: u16,
     tls_port: u16,
     supervisor: Child,
+    directory_lock: Option<fs::File>,
 }
 
 impl RabbitMq {
-    /// Starts an empty broker for tests. Brokers that run concurrently need different values of
-    /// `number`.
-    pub fn start_for_tests(workspace: &Workspace, number: usize) -> Result<Self> {
-        Self::start_fresh(workspace, &format!("rabbitmq-tests-{number}"))
+    /// Starts an empty broker for tests, in the first directory that no other broker uses, so that
+    /// several runs can share a checkout.
+    pub fn start_for_tests(workspace: &Workspace) -> Result<Self> {
+        fs::create_dir_all(&workspace.target)?;
+        let mut number = 0;
+        loop {
+            let directory = format!("rabbitmq-tests-{number}");
+            let lock = fs::File::create(workspace.target.join(&directory).with_extension("lock"))?;
+            match lock.try_lock() {
+                Ok(()) => {
+                    let mut broker = Self::start_fresh(workspace, &directory)?;
+                    broker.directory_lock = Some(lock);
+                    return Ok(broker);
+                }
+                Err(fs::TryLockError::WouldBlock) => number += 1,
+                Err(fs::TryLockError::Error(error)) => return Err(error).context("cannot lock a broker's directory"),
+            }
+        }
     }
 
     /// Starts the system's RabbitMQ in a subdirectory of `target`, after deleting any data from an
@@ -263,7 +278,7 @@ impl RabbitMq {
         // Use a separate process group, so that the supervisor can kill the whole group and Ctrl-C
         // does not kill the supervisor first.
         let supervisor = command.process_group(0).spawn().context("cannot start RabbitMQ")?;
-        let mut server = Self { directory, port, tls_port, supervisor };
+        let mut server = Self { directory, port, tls_port, supervisor, directory_lock: None };
         server.wait_until_ready()?;
         fs::write(started, "")?;
         Ok(server)

@@ -10,7 +10,8 @@ use anyhow::{Context, Result, ensure};
 use dayfly_common::settings::render;
 use sha2::{Digest, Sha256};
 
-use crate::component::{self, BuiltComponent};
+use crate::component::{self, BuiltComponent, ComponentProfile};
+use crate::quick_build;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
@@ -104,8 +105,13 @@ impl SpinPackage {
         release: &'static Release,
     ) -> Result<Self> {
         let features = ["--no-default-features", "--features", release.feature];
-        let guest = component::build(workspace, toolchain, GUEST, &features)?;
-        let directory = workspace.target.join("spin").join(release.directory);
+        let guest = component::compile(workspace, toolchain, replica.profile, GUEST, &features)?;
+        // A quick build must not overwrite the application to deploy.
+        let parent = match replica.profile {
+            ComponentProfile::Shipped => workspace.target.clone(),
+            ComponentProfile::Quick => quick_build::directory(workspace),
+        };
+        let directory = parent.join("spin").join(release.directory);
         fs::create_dir_all(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
         let values = [
             ("@COMPONENT_HASH@", hash_hex(&replica.bytes)),

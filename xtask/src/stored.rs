@@ -10,6 +10,7 @@ use crate::command;
 use crate::component::BuiltComponent;
 use crate::embedded;
 use crate::faketime;
+use crate::npm;
 use crate::program::DayflyBinary;
 use crate::quick_build;
 use crate::rabbitmq::RabbitMq;
@@ -33,7 +34,7 @@ pub fn make(workspace: &Workspace, toolchain: &Toolchain, name: &str, like: &str
     let application = SpinPackage::package_newest(workspace, toolchain, &component)?;
     embedded::build(workspace, toolchain)?;
     quick_build::build_binaries(workspace, &component)?;
-    let rabbitmq = RabbitMq::start_for_tests(workspace, 0)?;
+    let rabbitmq = RabbitMq::start_for_tests(workspace)?;
     let mut test = quick_build::cargo(workspace, &component, "test");
     rabbitmq.export_to(&mut test);
     application.export_to(&mut test);
@@ -49,12 +50,14 @@ pub fn make(workspace: &Workspace, toolchain: &Toolchain, name: &str, like: &str
     command::run(test.env_remove(VARIABLE).arg(name))
 }
 
-/// Writes keys through each adapter of the two clients. The clients' test suites read them.
+/// Writes keys through each adapter of the two clients, and the storage of a Durable Object. The
+/// client suites read them.
 fn write_adapter_keys(workspace: &Workspace, name: &str) -> Result<()> {
-    clients::npm_install(workspace, "clients/js")?;
+    npm::install(workspace, "clients/js")?;
     let writers = [
         (clients::python_tools(workspace)?.command("python")?, "clients/python/tests/stored_adapters.py"),
         (Command::new("node"), "clients/js/test/write-stored-adapters.js"),
+        (Command::new("node"), "hosts/node/test/workers/write-stored-home.js"),
     ];
     for (mut writer, script) in writers {
         writer.current_dir(&workspace.root).env("DAYFLY", DayflyBinary::of_quick_build(workspace).path());

@@ -1,7 +1,11 @@
 //! `cargo xtask test`: builds the test jobs, runs them, and reports the results.
 
+mod build;
+mod failed;
 mod hosts;
+mod needs;
 mod plan;
+mod selection;
 mod steps;
 
 use std::process::{Command, ExitCode};
@@ -10,12 +14,15 @@ use std::{env, fs, thread};
 use anyhow::{Result, anyhow, ensure};
 use clap::Args;
 
+use self::failed::FailedJobs;
 use self::hosts::OtherHosts;
+use self::needs::Need;
 use self::plan::{Level, Plan};
+use self::selection::{JobFilter, Selection};
 use self::steps::Steps;
 use crate::artifact::{self, Artifact};
 use crate::command::{self, joined};
-use crate::component::{BuiltComponent, ComponentProfile, machine_paths};
+use crate::component::{BuiltComponent, machine_paths};
 use crate::harness::{self, Job};
 use crate::local::LocalCluster;
 use crate::matrix::{self, ConformanceMatrix};
@@ -24,7 +31,7 @@ use crate::rabbitmq::{Installation, RabbitMq, RabbitMqNodes};
 use crate::test_binary::TestBinary;
 use crate::toolchain::{Toolchain, ToolchainKind};
 use crate::workspace::Workspace;
-use crate::{debian, faketime, install, lint, members, quick_build};
+use crate::{check, debian, faketime, install, lint, quick_build};
 
 /// Environment variable that makes tests overwrite their golden files.
 const BLESS_VARIABLE: &str = "DAYFLY_BLESS";
@@ -36,6 +43,10 @@ const TEST_THREADS_MIN: usize = 4;
 /// Number of jobs that run concurrently, besides the CPU-bound ones. Each gets its own RabbitMQ,
 /// since some tests stop the broker. With more, two cores are so busy that tests miss deadlines.
 const LANES: usize = 3;
+
+/// The jobs that pass without reporting a number of tests.
+const JOBS_WITHOUT_TESTS: [&str; 5] =
+    ["clients-alerts", "clients-schemathesis", "installation", "lints", "source-package"];
 
 /// An environment variable that sets a number of random seeds, and its values below
 /// [`Level::All`]. The user's value takes precedence, and the pinned seeds always run.
@@ -57,7 +68,7 @@ const RUNNERS_VARIABLE: &str = "DAYFLY_TEST_RUNNERS";
 /// Environment variable that makes runners that share their host logic with another run a sample.
 const SAMPLE_VARIABLE: &str = "DAYFLY_TEST_SAMPLE";
 
-#[derive(Args, Clone, Copy)]
+#[derive(Args)]
 pub struct TestArgs {
     /// Also run the lints, and the tests of Lambda, Spin, Node.js, upgrades, broker restarts and
     /// the clients.
@@ -72,17 +83,40 @@ pub struct TestArgs {
     /// Review the diff before you commit it.
     #[arg(long)]
     bless: bool,
+    /// Run only the jobs whose name contains JOB, and of those the tests whose name contains TEST.
+    ///
+    /// Compiles incrementally, with the quick components, and starts only the services that these
+    /// jobs need. In a JavaScript job, TEST selects files. An unknown JOB lists all jobs. Examples:
+    /// native-keep, simulation-integration::durability, clients-js::groups.
+    #[arg(long, value_name = "JOB[::TEST]", num_args = 1..)]
+    only: Vec<JobFilter>,
+    /// Like --only, for the jobs that have failed and not passed since.
+    #[arg(long, conflicts_with = "only")]
+    failed: bool,
 }
 
 impl TestArgs {
     /// Returns the level of the Rust tests.
-    fn level(self) -> Level {
+    fn level(&self) -> Level {
         if self.all || self.bless {
             Level::All
         } else if self.ci {
             Level::Ci
         } else {
             Level::Native
+        }
+    }
+
+    fn selection(&self, workspace: &Workspace) -> Result<Selection> {
+        if self.failed {
+            let failed = FailedJobs::read(workspace)?;
+            ensure!(!failed.labels.is_empty(), "no failed job is recorded");
+            let filters = failed.labels.iter().map(|label| label.parse()).collect::<Result<Vec<_>>>()?;
+            Selection::only(self.level().max(failed.level()), &filters, &selection::job_labels(workspace)?)
+        } else if self.only.is_empty() {
+            Ok(Selection::whole(self.level()))
+        } else {
+            Selection::only(self.level(), &self.only, &selection::job_labels(workspace)?)
         }
     }
 }
@@ -98,7 +132,13 @@ struct Built<'a> {
 pub struct Suite<'a> {
     workspace: &'a Workspace,
     toolchain: Option<ToolchainKind>,
-    args: TestArgs,
+    selection: Selection,
+    bless: bool,
+}
+
+/// The results of a run.
+#[derive(Default)]
+struct Report {
     steps: Steps,
     /// The results of the conformance suite, once it has run.
     matrix: Option<ConformanceMatrix>,
@@ -107,109 +147,125 @@ pub struct Suite<'a> {
 }
 
 impl<'a> Suite<'a> {
-    pub fn new(workspace: &'a Workspace, toolchain: Option<ToolchainKind>, args: TestArgs) -> Self {
-        Self { workspace, toolchain, args, steps: Steps::default(), matrix: None, deferred: Vec::new() }
+    pub fn new(workspace: &'a Workspace, toolchain: Option<ToolchainKind>, args: &TestArgs) -> Result<Self> {
+        Ok(Self { workspace, toolchain, selection: args.selection(workspace)?, bless: args.bless })
     }
 
     /// Runs the steps until one fails, then prints the conformance results, step timings and test
     /// totals.
-    pub fn run(mut self) -> ExitCode {
-        let outcome = self.run_steps();
-        if let Some(matrix) = &self.matrix {
+    pub fn run(&self) -> ExitCode {
+        let mut report = Report::default();
+        let outcome = self.run_steps(&mut report);
+        if let Some(matrix) = &report.matrix {
             println!("\n== scenarios\n{}", matrix.render());
         }
-        if self.args.level() < Level::Ci {
+        let (level, is_whole) = (self.selection.level, !self.selection.is_partial());
+        if level < Level::Ci {
             println!(
                 "\n== not run without --ci or --all\nlints, clients, upgrades, stored data, Lambda, Spin and Node.js"
             );
         }
-        if self.args.level() < Level::All {
-            println!(
-                "\n== not run at this level\npackages, installation, templates, Schemathesis, the current RabbitMQ"
-            );
-            self.deferred.iter().for_each(|name| println!("{name}"));
+        if level < Level::All && (is_whole || !report.deferred.is_empty()) {
+            println!("\n== not run at this level");
+            if is_whole {
+                println!("packages, installation, templates, Schemathesis, the current RabbitMQ");
+            }
+            report.deferred.iter().for_each(|name| println!("{name}"));
         }
-        self.steps.report(outcome)
+        report.steps.report(outcome)
     }
 
-    fn run_steps(&mut self) -> Result<()> {
-        let (workspace, level, forced) = (self.workspace, self.args.level(), self.toolchain);
-        self.steps.run("check formatting", |_| command::run(workspace.cargo().args(["fmt", "--all", "--check"])))?;
-        members::check_targets(workspace)?;
-        let toolchain = Toolchain::find(workspace, forced)?;
+    fn run_steps(&self, report: &mut Report) -> Result<()> {
+        let (workspace, selection) = (self.workspace, &self.selection);
+        self.check(&mut report.steps)?;
+        let toolchain = Toolchain::find(workspace, self.toolchain)?;
         // This command is never run. It only collects environment variables for the jobs.
         let mut common = Command::new("none");
-        let Built { component, binaries, hosts } = self.build(&toolchain, &mut common)?;
-        let Plan { mut jobs, deferred } = Plan::new(&binaries, level)?;
-        self.deferred = deferred;
-        jobs.extend(self.compiler_jobs(&toolchain, &component));
-
-        let brokers = self.steps.run("build the packages and start the brokers", |_| {
-            thread::scope(|scope| {
-                let brokers = scope.spawn(|| Brokers::start(workspace, level));
-                LocalCluster::warm_cache(DayflyBinary::of_quick_build(workspace).path())?;
+        prepare_environment(selection, self.bless, &mut common)?;
+        thread::scope(|scope| {
+            let brokers = scope.spawn(|| Brokers::start(workspace, selection));
+            let Built { component, binaries, hosts } = self.build(&toolchain, &mut report.steps)?;
+            let Plan { mut jobs, deferred } = Plan::new(&binaries, selection)?;
+            report.deferred = deferred;
+            jobs.extend(self.compiler_jobs(&toolchain, &component));
+            let brokers = report.steps.run("build the packages and start the brokers", |_| {
+                if selection.needs(Need::Program) {
+                    LocalCluster::warm_cache(DayflyBinary::of_quick_build(workspace).path())?;
+                }
                 if let Some(hosts) = hosts {
-                    hosts.package(forced, &binaries)?.add_to(&mut jobs, &mut common);
+                    hosts.package(self.toolchain, &binaries)?.add_to(&mut jobs, &mut common);
                 }
                 joined(brokers)
-            })
-        })?;
-        self.run_jobs(jobs, common, &brokers)
+            })?;
+            self.run_jobs(jobs, common, &brokers, report)
+        })
+    }
+
+    /// Runs the checks that need no build. The lowest level needs neither Node.js nor Python.
+    fn check(&self, steps: &mut Steps) -> Result<()> {
+        match self.selection.level {
+            _ if self.selection.is_partial() => Ok(()),
+            Level::Native => steps.run("check the Rust sources and the manual", |_| check::run_on_rust(self.workspace)),
+            Level::Ci | Level::All => steps.run("check", |_| check::run(self.workspace)),
+        }
     }
 
     /// Builds the test binaries in the background, while the tools are installed and the components
     /// are built.
-    fn build(&mut self, toolchain: &Toolchain, common: &mut Command) -> Result<Built<'a>> {
-        let (workspace, args) = (self.workspace, self.args);
-        let profile = if args.level() == Level::Native { ComponentProfile::Quick } else { ComponentProfile::Shipped };
+    fn build(&self, toolchain: &Toolchain, steps: &mut Steps) -> Result<Built<'_>> {
+        let (workspace, selection, bless) = (self.workspace, &self.selection, self.bless);
         thread::scope(|scope| {
-            let binaries = scope.spawn(|| build_test_binaries(workspace, toolchain, args.level()));
-            let mut hosts = self.steps.run("install test tools", |counts| {
-                prepare_environment(args, common)?;
-                (args.level() > Level::Native).then(|| OtherHosts::install(workspace, args, counts)).transpose()
+            let binaries = scope.spawn(|| build::test_binaries(workspace, toolchain, selection));
+            let mut hosts = steps.run("install test tools", |counts| {
+                let has_hosts = selection.level > Level::Native;
+                has_hosts.then(|| OtherHosts::install(workspace, selection, bless, counts)).transpose()
             })?;
-            let component = self.steps.run("build and check the components", |counts| {
-                let component = BuiltComponent::build_as(workspace, toolchain, profile)?;
-                let replica = Artifact {
-                    name: "component",
-                    bytes: &component.bytes,
-                    golden: artifact::REPLICA_GOLDEN,
-                    imports: &artifact::REPLICA_IMPORTS,
-                    machine_paths: &machine_paths(workspace, toolchain)?,
-                };
-                artifact::check(workspace, &replica, args.bless, counts)?;
+            let component = steps.run("build the components", |counts| {
+                let component = BuiltComponent::build_as(workspace, toolchain, build::profile(selection))?;
+                if !selection.is_partial() {
+                    let replica = Artifact {
+                        name: "component",
+                        bytes: &component.bytes,
+                        golden: artifact::REPLICA_GOLDEN,
+                        imports: &artifact::REPLICA_IMPORTS,
+                        machine_paths: &machine_paths(workspace, toolchain)?,
+                    };
+                    artifact::check(workspace, &replica, bless, counts)?;
+                }
                 hosts.iter_mut().try_for_each(|hosts| hosts.build_guests(toolchain, &component, counts))?;
                 Ok(component)
             })?;
-            Ok(Built { component, binaries: self.steps.run("build binaries and tests", |_| joined(binaries))?, hosts })
+            Ok(Built { component, binaries: steps.run("build binaries and tests", |_| joined(binaries))?, hosts })
         })
     }
 
     /// Returns the jobs that mostly compile: the documentation examples, the lints and the
     /// installation.
-    fn compiler_jobs<'j>(&self, toolchain: &'j Toolchain, component: &'j BuiltComponent) -> Vec<Job<'j>>
-    where
-        'a: 'j,
-    {
+    fn compiler_jobs<'j>(&'j self, toolchain: &'j Toolchain, component: &'j BuiltComponent) -> Vec<Job<'j>> {
         let workspace = self.workspace;
-        let mut doctests = match self.args.level() {
+        let mut doctests = match self.selection.level {
             Level::Native => quick_build::native(workspace, toolchain, "test"),
             Level::Ci | Level::All => quick_build::cargo(workspace, component, "test"),
         };
         doctests.args(["--doc", "--no-fail-fast"]);
         let mut jobs = vec![Job::of_commands("doctests", vec![command::low_priority(&doctests)])];
-        if self.args.all {
-            jobs.push(Job::new("lints", |_| lint::run(workspace, toolchain)));
-            jobs.push(Job::new("installation", |_| install::test(workspace, component)));
-        } else if self.args.ci {
-            jobs.push(Job::new("lints", |_| lint::run_on_quick_build(workspace, toolchain, component)));
-            jobs.push(Job::new("source-package", |_| install::check_source_package(workspace, component)));
+        match self.selection.level {
+            Level::All if !self.bless => {
+                jobs.push(Job::new("lints", |_| lint::run(workspace, toolchain)));
+                jobs.push(Job::new("installation", |_| install::test(workspace, component)));
+            }
+            Level::Ci => {
+                jobs.push(Job::new("lints", |_| lint::run_on_quick_build(workspace, toolchain, component)));
+                jobs.push(Job::new("source-package", |_| install::check_source_package(workspace, component)));
+            }
+            Level::Native | Level::All => {}
         }
-        jobs.into_iter().map(Job::in_background).collect()
+        jobs.into_iter().filter(|job| self.selection.includes(job.label())).map(Job::in_background).collect()
     }
 
-    fn run_jobs(&mut self, jobs: Vec<Job<'_>>, mut common: Command, brokers: &Brokers) -> Result<()> {
+    fn run_jobs(&self, jobs: Vec<Job<'_>>, mut common: Command, brokers: &Brokers, report: &mut Report) -> Result<()> {
         let workspace = self.workspace;
+        ensure!(!jobs.is_empty(), "no test is selected: check the filter, or pass --all");
         brokers.nodes.iter().try_for_each(|nodes| nodes.export_to(&mut common))?;
         let threads = thread::available_parallelism().map_or(1, usize::from).max(TEST_THREADS_MIN);
         common.env("RUST_TEST_THREADS", threads.to_string());
@@ -219,66 +275,71 @@ impl<'a> Suite<'a> {
             fs::remove_file(&file)?;
         }
         common.env(matrix::VARIABLE, &file);
-        let mut lanes = [(); LANES].map(|()| Command::new("none"));
-        std::iter::zip(&brokers.lanes, &mut lanes).for_each(|(rabbitmq, lane)| rabbitmq.export_to(lane));
-        let outcome = self.steps.run("tests", |counts| {
+        let counts_tests = jobs.iter().any(|job| !JOBS_WITHOUT_TESTS.contains(&job.label()));
+        let outcome = report.steps.run("tests", |counts| {
             let passed_before = counts.passed;
-            harness::run_all(workspace, jobs, &common, &lanes, counts)?;
-            ensure!(counts.passed > passed_before, "no test ran");
+            harness::run_all(workspace, jobs, &common, &brokers.lanes(), counts)?;
+            ensure!(counts.passed > passed_before || !counts_tests, "no test ran");
             Ok(())
         });
-        both(outcome, ConformanceMatrix::read(&file).map(|matrix| self.matrix = Some(matrix)))
-    }
-}
-
-fn build_test_binaries(workspace: &Workspace, toolchain: &Toolchain, level: Level) -> Result<Vec<TestBinary>> {
-    let mut build = match level {
-        Level::Native => quick_build::native(workspace, toolchain, "build"),
-        Level::Ci | Level::All => {
-            quick_build::build_wasmtime(workspace)?;
-            quick_build::cargo(workspace, &BuiltComponent::build(workspace, toolchain)?, "build")
+        let mut failed = FailedJobs::read(workspace)?;
+        failed.update(&self.selection, &report.steps.counts.jobs);
+        let outcome = both(outcome, failed.write(workspace));
+        if self.selection.is_partial() {
+            return outcome;
         }
-    };
-    TestBinary::build(&mut command::low_priority(build.args(["--bins", "--tests"])))
+        both(outcome, ConformanceMatrix::read(&file).map(|matrix| report.matrix = Some(matrix)))
+    }
 }
 
 /// The suite's brokers. They stop when they are dropped, even if a job fails.
 struct Brokers {
-    lanes: Vec<RabbitMq>,
+    single: Vec<RabbitMq>,
     /// The three-node broker, which only [`Level::All`] needs.
     nodes: Option<RabbitMqNodes>,
 }
 
 impl Brokers {
-    fn start(workspace: &Workspace, level: Level) -> Result<Self> {
+    fn start(workspace: &Workspace, selection: &Selection) -> Result<Self> {
         thread::scope(|scope| {
-            let lanes: Vec<_> =
-                (0..LANES).map(|number| scope.spawn(move || RabbitMq::start_for_tests(workspace, number))).collect();
-            let nodes = (level == Level::All).then(|| RabbitMqNodes::start_for_tests(workspace)).transpose()?;
-            Ok(Self { lanes: lanes.into_iter().map(joined).collect::<Result<_>>()?, nodes })
+            let start = |_| scope.spawn(|| RabbitMq::start_for_tests(workspace));
+            let single: Vec<_> = (0..LANES.min(selection.brokers_wanted())).map(start).collect();
+            let nodes =
+                selection.needs(Need::BrokerNodes).then(|| RabbitMqNodes::start_for_tests(workspace)).transpose()?;
+            Ok(Self { single: single.into_iter().map(joined).collect::<Result<_>>()?, nodes })
         })
+    }
+
+    /// Returns the environment variables of each lane. There is one lane per broker, if any.
+    fn lanes(&self) -> Vec<Command> {
+        let count = if self.single.is_empty() { LANES } else { self.single.len() };
+        let mut lanes: Vec<Command> = (0..count).map(|_| Command::new("none")).collect();
+        std::iter::zip(&self.single, &mut lanes).for_each(|(rabbitmq, lane)| rabbitmq.export_to(lane));
+        lanes
     }
 }
 
 /// Installs the tools that every level needs, and sets the variables that select tests. Unused
 /// variables are removed, so that an inherited value cannot disable a test.
-fn prepare_environment(args: TestArgs, common: &mut Command) -> Result<()> {
-    Installation::system()?;
+fn prepare_environment(selection: &Selection, bless: bool, common: &mut Command) -> Result<()> {
+    if selection.needs(Need::Broker) || selection.needs(Need::BrokerNodes) {
+        Installation::system()?;
+    }
     // The guides' examples and the bucket backup test use curl.
     debian::require(&[("curl", "curl")])?;
     faketime::export_to(common)?;
     // With `RUST_BACKTRACE` set, anyhow would unwind the stack for every error in a polling loop.
     common.env("RUST_LIB_BACKTRACE", env::var_os("RUST_LIB_BACKTRACE").unwrap_or_else(|| "0".into()));
     for count in SEED_COUNTS.iter().filter(|count| env::var_os(count.variable).is_none()) {
-        match args.level() {
+        match selection.level {
             Level::Native => common.env(count.variable, count.native),
             Level::Ci => common.env(count.variable, count.ci),
             Level::All => common.env_remove(count.variable),
         };
     }
     common.env_remove(RUNNERS_VARIABLE);
-    let is_all = args.level() == Level::All;
-    for (name, is_set) in [(BLESS_VARIABLE, args.bless), (SAMPLE_VARIABLE, !is_all)] {
+    let is_all = selection.level == Level::All;
+    for (name, is_set) in [(BLESS_VARIABLE, bless), (SAMPLE_VARIABLE, !is_all)] {
         match is_set {
             true => common.env(name, "1"),
             false => common.env_remove(name),

@@ -1,5 +1,6 @@
 //! Builds the Rust test binaries, and creates the commands that run them.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -20,8 +21,9 @@ const CPU_BOUND_PACKAGES: [&str; 8] = [
     "tests/model",
     "tests/simulation",
 ];
-/// The name of the binary that holds a package's integration tests.
-pub const INTEGRATION: &str = "integration";
+/// The end of the name of the binary that holds a package's integration tests. The name starts with
+/// the package's directory, so that `--workspace --test NAME` builds only that binary.
+pub const INTEGRATION: &str = "-integration";
 /// libtest flag that also runs the tests that are ignored because they need an external service.
 pub const WITH_SERVICES: &str = "--include-ignored";
 /// The ignored functions that are entry points or measurements rather than tests.
@@ -45,28 +47,32 @@ pub struct TestBinary {
 }
 
 impl TestBinary {
-    /// Runs a `cargo build` command that selects test targets, and returns their binaries.
-    pub fn build(cargo_build: &mut Command) -> Result<Vec<Self>> {
-        let messages = command::capture(cargo_build.args(["--message-format", "json-render-diagnostics"]))?;
+    /// Runs a cargo command that builds the simulation and test targets, and returns the binaries.
+    pub fn build(cargo: &mut Command) -> Result<Vec<Self>> {
+        let messages = cargo_messages(cargo)?;
         require_checks(&messages)?;
         let binaries: Vec<Self> = messages.lines().filter_map(Self::from_message).collect();
         ensure!(!binaries.is_empty(), "cargo built no test binaries");
         Ok(binaries)
     }
 
+    /// Like [`Self::build`], for targets that may not depend on the simulation.
+    pub fn build_some(cargo: &mut Command) -> Result<Vec<Self>> {
+        Ok(cargo_messages(cargo)?.lines().filter_map(Self::from_message).collect())
+    }
+
     /// Returns the name of the package's directory.
     pub fn package(&self) -> String {
-        self.directory.file_name().unwrap_or_default().display().to_string()
+        package_name(&self.directory)
     }
 
-    fn is_cpu_bound(&self) -> bool {
-        CPU_BOUND_PACKAGES.iter().any(|package| self.directory.ends_with(package))
-    }
-
-    /// Returns whether each top-level module needs a separate job. Some stop the job's broker, and
-    /// all mostly wait.
     pub fn has_job_per_module(&self) -> bool {
-        self.name == INTEGRATION && !self.is_cpu_bound()
+        has_job_per_module(&self.directory, &self.name)
+    }
+
+    /// Returns the label of the job that runs the whole binary.
+    pub fn label(&self) -> String {
+        job_label(&self.directory, &self.name)
     }
 
     /// Returns the names of the binary's tests.
@@ -75,20 +81,29 @@ impl TestBinary {
         Ok(listing.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
     }
 
-    /// Returns the job that runs all tests of the binary.
-    pub fn job<'a>(&self) -> Job<'a> {
-        self.job_of(&self.name, &[])
+    /// Returns the job that runs the tests whose name contains a filter.
+    pub fn job<'a>(&self, filters: &[&str]) -> Job<'a> {
+        // A custom harness accepts only one filter.
+        let commands = filters.iter().map(|filter| self.command_with(&[filter]));
+        match is_cpu_bound(&self.directory) {
+            true => {
+                Job::of_commands(self.label(), commands.map(|it| command::low_priority(&it)).collect()).in_background()
+            }
+            false => Job::of_commands(self.label(), commands.collect()),
+        }
     }
 
-    /// Returns a job that runs exactly these tests, or all if none is given.
-    pub fn job_of<'a>(&self, name: &str, tests: &[String]) -> Job<'a> {
+    /// Returns the job that runs exactly these tests of one module.
+    pub fn module_job<'a>(&self, label: String, tests: &[String]) -> Job<'a> {
+        let mut command = self.command_with(tests);
+        command.arg("--exact");
+        Job::of_commands(label, vec![command])
+    }
+
+    fn command_with(&self, filters: &[impl AsRef<OsStr>]) -> Command {
         let mut command = self.command();
-        command.arg("--exact").args(tests).args(NOT_TESTS.iter().flat_map(|name| ["--skip", name]));
-        let label = format!("{}-{name}", self.package());
-        match self.is_cpu_bound() {
-            true => Job::of_commands(label, vec![command::low_priority(&command)]).in_background(),
-            false => Job::of_commands(label, vec![command]),
-        }
+        command.args(filters).args(NOT_TESTS.iter().flat_map(|name| ["--skip", name]));
+        command
     }
 
     /// Returns the command that runs the tests, including those that need a service.
@@ -111,6 +126,32 @@ impl TestBinary {
             directory: Path::new(message["manifest_path"].as_str()?).parent()?.to_owned(),
         })
     }
+}
+
+/// Returns whether each top-level module of a test target needs a separate job. Some stop the job's
+/// broker, and all mostly wait.
+pub fn has_job_per_module(package: &Path, target: &str) -> bool {
+    target.ends_with(INTEGRATION) && !is_cpu_bound(package)
+}
+
+/// Returns the label of the job for a test target, or for one of its modules.
+pub fn job_label(package: &Path, name: &str) -> String {
+    match name.ends_with(INTEGRATION) {
+        true => name.to_owned(),
+        false => format!("{}-{name}", package_name(package)),
+    }
+}
+
+fn cargo_messages(cargo: &mut Command) -> Result<String> {
+    command::capture(cargo.args(["--message-format", "json-render-diagnostics"]))
+}
+
+fn package_name(package: &Path) -> String {
+    package.file_name().unwrap_or_default().display().to_string()
+}
+
+fn is_cpu_bound(package: &Path) -> bool {
+    CPU_BOUND_PACKAGES.iter().any(|directory| package.ends_with(directory))
 }
 
 /// Fails unless cargo's JSON messages show that the simulation was built with its runtime checks.

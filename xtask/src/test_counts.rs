@@ -1,5 +1,6 @@
 //! Counts passed, failed and skipped tests in the output of libtest, pytest and Node.js.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 /// A job that takes longer is named in the report, so that the suite does not grow unnoticed.
@@ -12,8 +13,14 @@ pub struct TestCounts {
     pub failed: u64,
     /// The skipped tests, each as `NAME: REASON`.
     pub skipped: Vec<String>,
-    /// The duration and label of each job that exceeded [`SLOW_JOB`], slowest first.
-    pub slow_jobs: Vec<(Duration, String)>,
+    pub jobs: Vec<FinishedJob>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FinishedJob {
+    pub label: String,
+    pub time: Duration,
+    pub has_passed: bool,
 }
 
 impl TestCounts {
@@ -59,12 +66,11 @@ impl TestCounts {
         }
     }
 
-    /// Records the duration of a finished job.
-    pub fn add_job(&mut self, label: &str, time: Duration) {
-        if time > SLOW_JOB {
-            let position = self.slow_jobs.partition_point(|(other, _)| *other > time);
-            self.slow_jobs.insert(position, (time, label.to_owned()));
-        }
+    /// Returns the jobs that exceeded [`SLOW_JOB`], slowest first.
+    pub fn slow_jobs(&self) -> Vec<&FinishedJob> {
+        let mut slow: Vec<&FinishedJob> = self.jobs.iter().filter(|job| job.time > SLOW_JOB).collect();
+        slow.sort_by_key(|job| Reverse(job.time));
+        slow
     }
 
     /// Records that the test or step `name` did not run.
@@ -84,7 +90,7 @@ fn number_before(text: &str, word: &str) -> u64 {
 mod tests {
     use std::time::Duration;
 
-    use super::TestCounts;
+    use super::{FinishedJob, TestCounts};
 
     const OUTPUT: &str = "\
 running 3 tests
@@ -100,7 +106,7 @@ a line of a test: test result: 9 passed
 
     fn counts(passed: u64, failed: u64, skipped: &[&str]) -> TestCounts {
         let skipped = skipped.iter().map(|line| (*line).to_owned()).collect();
-        TestCounts { passed, failed, skipped, slow_jobs: Vec::new() }
+        TestCounts { passed, failed, skipped, jobs: Vec::new() }
     }
 
     fn parsed(output: &str) -> TestCounts {
@@ -119,9 +125,13 @@ a line of a test: test result: 9 passed
     fn jobs_over_90_seconds_are_listed_slowest_first() {
         let mut counts = TestCounts::default();
         for (label, seconds) in [("slow", 91), ("quick", 90), ("slowest", 300)] {
-            counts.add_job(label, Duration::from_secs(seconds));
+            counts.jobs.push(FinishedJob {
+                label: label.to_owned(),
+                time: Duration::from_secs(seconds),
+                has_passed: true,
+            });
         }
-        let labels: Vec<&str> = counts.slow_jobs.iter().map(|(_, label)| label.as_str()).collect();
+        let labels: Vec<&str> = counts.slow_jobs().iter().map(|job| job.label.as_str()).collect();
         assert_eq!(labels, ["slowest", "slow"]);
     }
 

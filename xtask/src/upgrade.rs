@@ -10,7 +10,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use crate::command;
-use crate::component::{self, BuiltComponent};
+use crate::component::{self, BuiltComponent, ComponentProfile};
 use crate::quick_build;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
@@ -52,7 +52,7 @@ impl EarlierBuild {
         let path = path_of(&commit);
         if !path.exists() {
             let earlier = check_out(workspace, &commit)?;
-            let bytes = component::build(&earlier, toolchain, "dayfly-replica", &[])
+            let bytes = component::compile(&earlier, toolchain, ComponentProfile::Shipped, "dayfly-replica", &[])
                 .with_context(|| format!("the component of {revision} does not compile"))?;
             component::write_if_changed(&path, &bytes)?;
         }

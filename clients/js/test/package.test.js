@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { copyFileSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
@@ -44,14 +44,4 @@ test("the packed client", async (t) => {
     run(...tsc, "--module", "node16", "a.mts", "b.cts");
     run(...tsc, "--module", "commonjs", "c.ts");
   });
-});
-
-test("the declarations list every documented error code", () => {
-  const rows = readFileSync(`${ROOT}/../../docs/reference/http-api.md`, "utf8").match(/^\| [45]\d\d \|[^|]*/gm);
-  const declared = /type ServerErrorCode =[^;]*/.exec(readFileSync(`${ROOT}/index.d.ts`, "utf8"))[0];
-  const codes = rows.join().match(/(?<=`)\w+(?=`)/g);
-  assert.deepEqual(
-    codes.filter((code) => !declared.includes(`"${code}"`)),
-    [],
-  );
 });

@@ -11,7 +11,7 @@ export const TEST_TIMEOUT_MS = 90_000;
 export const TOKEN_KEYS = `test:hs256:${randomUUID()}`;
 
 export function setting(name) {
-  if (!process.env[name]) throw new Error(`${name} is not set; \`cargo xtask test-clients\` sets it`);
+  if (!process.env[name]) throw new Error(`${name} is not set; \`cargo xtask test --ci\` sets it`);
   return process.env[name];
 }
 

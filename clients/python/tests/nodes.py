@@ -22,7 +22,7 @@ class Node:
 
 
 def variable(name: str) -> str:
-    assert name in os.environ, f"{name} is not set: run `cargo xtask test-clients python`"
+    assert name in os.environ, f"{name} is not set: run `cargo xtask test --only clients-python`"
     return os.environ[name]
 
 

@@ -1,5 +1,6 @@
 // Writes generated/ (the transpiled components and a copy of the client) and dist/ (the CommonJS
-// copy, for Jest and Node before 20.19). `cargo xtask package embedded` runs this script.
+// copy, for Jest and Node before 20.19). `cargo xtask package embedded` runs this script. Without
+// the components, it writes only what the type checker needs.
 
 import { createHash } from "node:crypto";
 import { mkdirSync, readdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
@@ -12,45 +13,64 @@ import { transpileComponent } from "./bindings.js";
 const CLIENT = "../../clients/js";
 const compilerOptions = { module: ts.ModuleKind.CommonJS, target: ts.ScriptTarget.ES2022, esModuleInterop: true };
 
-if (process.argv.length !== 4) throw new Error("usage: node build/index.js REPLICA.wasm HOST.wasm");
-const [replica, host] = process.argv.slice(2).map((path) => readFileSync(path));
+const INSTANTIATE = `export function instantiate(
+  compile: (file: string) => WebAssembly.Module | undefined,
+  imports: object,
+): object;
+`;
+/** The types of the modules that are generated from the components. */
+const DECLARATIONS = {
+  "assets.d.cts": "export const directory: string | undefined;\nexport const replicaHash: string;\n",
+  "compiled.d.ts": "export const modules: Map<string, WebAssembly.Module>;\nexport const replicaHash: string;\n",
+  "host.d.ts": INSTANTIATE,
+  "inlined.d.cts": "declare const modules: Record<string, string>;\nexport = modules;\n",
+  "replica.d.ts": INSTANTIATE,
+};
+
+const components = process.argv.slice(2).map((path) => readFileSync(path));
+if (![0, 2].includes(components.length)) throw new Error("usage: node build/index.js [REPLICA.wasm HOST.wasm]");
 process.chdir(fileURLToPath(new URL("..", import.meta.url)));
 
 /** @type {Set<string>} */
 const written = new Set();
-write("LICENSE", readFileSync("../../LICENSE"));
-write("dist/package.json", '{ "type": "commonjs" }\n');
-for (const path of ["index.d.ts", ...filesIn("src")]) writeCommonJs(path, readFileSync(path, "utf8"));
+for (const [name, text] of Object.entries(DECLARATIONS)) write(`generated/${name}`, text);
 const declarations = readdirSync(CLIENT).filter((name) => name.endsWith(".d.ts"));
 for (const path of [...declarations.map((name) => `${CLIENT}/${name}`), ...filesIn(`${CLIENT}/src`)]) {
   writeModule(path.replace(CLIENT, "generated/client"), readFileSync(path, "utf8"));
 }
-/** @type {Record<string, string>} */
-const inlined = {};
-for (const [name, component] of Object.entries({ replica, host })) {
-  const { bindings, modules } = await transpileComponent(name, component);
-  writeModule(`generated/${name}.js`, bindings);
-  for (const [file, bytes] of modules) {
-    write(`generated/${file}`, bytes);
-    inlined[file] = deflateSync(bytes).toString("base64");
+if (components.length > 0) await writePackage(components[0], components[1]);
+
+async function writePackage(/** @type {Uint8Array} */ replica, /** @type {Uint8Array} */ host) {
+  write("LICENSE", readFileSync("../../LICENSE"));
+  write("dist/package.json", '{ "type": "commonjs" }\n');
+  for (const path of ["index.d.ts", ...filesIn("src")]) writeCommonJs(path, readFileSync(path, "utf8"));
+  /** @type {Record<string, string>} */
+  const inlined = {};
+  for (const [name, component] of Object.entries({ replica, host })) {
+    const { bindings, modules } = await transpileComponent(name, component);
+    writeModule(`generated/${name}.js`, bindings);
+    for (const [file, bytes] of modules) {
+      write(`generated/${file}`, bytes);
+      inlined[file] = deflateSync(bytes).toString("base64");
+    }
   }
+  write("generated/inlined.cjs", `module.exports = ${JSON.stringify(inlined, null, 2)};\n`);
+  // Both module formats can load CommonJS, whereas `import.meta` exists in only one. In a bundle,
+  // `module.path` is undefined.
+  const hash = createHash("sha256").update(replica).digest("hex");
+  write("generated/assets.cjs", `exports.directory = module.path;\nexports.replicaHash = "${hash}";\n`);
+  write("generated/compiled.js", `${importsOf(Object.keys(inlined))}export const replicaHash = "${hash}";\n`);
+  for (const name of ["assets.cjs", "inlined.cjs"]) {
+    write(`dist/generated/${name}`, `module.exports = require("../../generated/${name}");\n`);
+  }
+  for (const path of [...filesIn("generated"), ...filesIn("dist")]) if (!written.has(resolve(path))) rmSync(path);
 }
-write("generated/inlined.cjs", `module.exports = ${JSON.stringify(inlined, null, 2)};\n`);
-// Both module formats can load CommonJS, whereas `import.meta` exists in only one. In a bundle,
-// `module.path` is undefined.
-const hash = createHash("sha256").update(replica).digest("hex");
-write("generated/assets.cjs", `// @ts-nocheck\nexports.directory = module.path;\nexports.replicaHash = "${hash}";\n`);
-write("generated/compiled.js", `${importsOf(Object.keys(inlined))}export const replicaHash = "${hash}";\n`);
-for (const name of ["assets.cjs", "inlined.cjs"]) {
-  write(`dist/generated/${name}`, `module.exports = require("../../generated/${name}");\n`);
-}
-for (const path of [...filesIn("generated"), ...filesIn("dist")]) if (!written.has(resolve(path))) rmSync(path);
 
 /** A Cloudflare Worker may not compile WebAssembly, so it must import each module. */
 function importsOf(/** @type {string[]} */ files) {
   const imports = files.map((file, index) => `import module${index} from "./${file}";\n`);
   const entries = files.map((file, index) => `["${file}", module${index}]`);
-  return `// @ts-nocheck\n${imports.join("")}export const modules = new Map([${entries.join(", ")}]);\n`;
+  return `${imports.join("")}export const modules = new Map([${entries.join(", ")}]);\n`;
 }
 
 function filesIn(/** @type {string} */ directory) {
@@ -60,7 +80,7 @@ function filesIn(/** @type {string} */ directory) {
 
 function writeModule(/** @type {string} */ path, /** @type {string} */ source) {
   write(path, path.endsWith(".js") ? `// @ts-nocheck\n${source}` : source);
-  writeCommonJs(path, source);
+  if (components.length > 0) writeCommonJs(path, source);
 }
 
 function writeCommonJs(/** @type {string} */ path, /** @type {string} */ source) {

@@ -128,7 +128,7 @@ impl Garage {
 }
 
 fn command(directory: &Path, arguments: &str) -> Result<Command> {
-    let missing = || format!("{VARIABLE} must name a program: run `cargo xtask test-bucket`");
+    let missing = || format!("{VARIABLE} must name a program: run `cargo xtask test --ci`");
     let mut command = Command::new(std::env::var_os(VARIABLE).with_context(missing)?);
     command.env_clear().current_dir(directory).args(["--config", "garage.toml"]).args(arguments.split(' '));
     Ok(command)

@@ -7,8 +7,9 @@ use std::process::Command;
 use anyhow::Result;
 use clap::ValueEnum;
 
-use super::TestArgs;
+use super::needs::Need;
 use super::plan::Level;
+use super::selection::Selection;
 use crate::artifact::{self, Artifact};
 use crate::broker_tests::{self, VERSION_DEPENDENT};
 use crate::clients::ClientSuite;
@@ -31,111 +32,139 @@ const NIGHTLY_SUITES: [ClientSuite; 4] =
 
 pub(super) struct OtherHosts<'a> {
     workspace: &'a Workspace,
-    args: TestArgs,
-    packager: Packager<'a>,
+    selection: &'a Selection,
+    bless: bool,
+    /// Whether the packages contain the binaries that users run, instead of the quick build's.
+    is_deployed: bool,
     /// Holds the environment variables that locate the packages and tools.
     environment: Command,
     jobs: Vec<Job<'a>>,
     /// The application that the emulator runs, once it is built.
     spin: Option<SpinPackage>,
-    has_object_stores: bool,
+    lacks_object_stores: bool,
     current_broker: Option<Installation>,
     tests_packages: bool,
 }
 
 impl<'a> OtherHosts<'a> {
     /// Installs the tools, and counts the tests for which one is missing as skipped.
-    pub(super) fn install(workspace: &'a Workspace, args: TestArgs, counts: &mut TestCounts) -> Result<Self> {
-        let bootstrap = if args.all { Bootstrap::Deployed } else { Bootstrap::OfQuickBuild };
-        let mut environment = Command::new("none");
-        lambda::python(workspace)?;
-        pyjwt::export_to(workspace, &mut environment)?;
-        upgrade::export_to(&[EarlierBuild::pinned(workspace)?], &mut environment)?;
+    pub(super) fn install(
+        workspace: &'a Workspace,
+        selection: &'a Selection,
+        bless: bool,
+        counts: &mut TestCounts,
+    ) -> Result<Self> {
+        let is_nightly = selection.level == Level::All && !bless;
+        let is_deployed = is_nightly && selection.needs(Need::ShippedComponent);
         let mut hosts = Self {
             workspace,
-            args,
-            packager: Packager::new(workspace, bootstrap),
-            has_object_stores: object_stores::export_to(workspace, &mut environment)?,
-            environment,
+            selection,
+            bless,
+            is_deployed,
+            environment: Command::new("none"),
             jobs: Vec::new(),
             spin: None,
+            lacks_object_stores: false,
             current_broker: None,
             tests_packages: false,
         };
-        if !hosts.has_object_stores {
-            counts.skip(object_stores::TESTS, object_stores::MISSING);
-        }
+        hosts.install_for_rust_tests(counts)?;
         let program = DayflyBinary::of_quick_build(workspace);
         for suite in ClientSuite::value_variants() {
-            if args.all || (args.ci && !NIGHTLY_SUITES.contains(suite)) {
-                hosts.jobs.push(suite.job(workspace, program.path())?);
+            let is_due = is_nightly || selection.is_partial() || (!bless && !NIGHTLY_SUITES.contains(suite));
+            if is_due && selection.includes(&suite.label()) {
+                hosts.jobs.push(suite.job(workspace, program.path(), &selection.test_filters(&suite.label()))?);
             }
         }
-        if args.all {
+        if is_nightly {
             hosts.install_for_nightly(counts)?;
         }
         Ok(hosts)
     }
 
-    fn install_for_nightly(&mut self, counts: &mut TestCounts) -> Result<()> {
-        templates::check(self.workspace)?;
-        self.current_broker = Installation::current(self.workspace)?;
-        if self.current_broker.is_none() {
-            counts.skip("tests on the current RabbitMQ", "needs micromamba on the PATH");
+    fn install_for_rust_tests(&mut self, counts: &mut TestCounts) -> Result<()> {
+        let (workspace, selection) = (self.workspace, self.selection);
+        upgrade::export_to(&[EarlierBuild::pinned(workspace)?], &mut self.environment)?;
+        if selection.needs(Need::Lambda) {
+            lambda::python(workspace)?;
         }
-        self.tests_packages = debian::is_root()?;
-        match self.tests_packages {
-            true => packages::install_test_tools()?,
-            false => counts.skip("package tests", packages::NEEDS_ROOT),
+        if selection.needs(Need::PyJwt) {
+            pyjwt::export_to(workspace, &mut self.environment)?;
+        }
+        if selection.needs(Need::ObjectStores) && !object_stores::export_to(workspace, &mut self.environment)? {
+            self.lacks_object_stores = true;
+            counts.skip(object_stores::TESTS, object_stores::MISSING);
         }
         Ok(())
     }
 
-    /// Builds and checks the Spin applications and the runtime component, and builds the Node host.
+    fn install_for_nightly(&mut self, counts: &mut TestCounts) -> Result<()> {
+        if !self.selection.is_partial() {
+            templates::check(self.workspace)?;
+        }
+        if self.selection.includes("broker-tests") {
+            self.current_broker = Installation::current(self.workspace)?;
+            if self.current_broker.is_none() {
+                counts.skip("tests on the current RabbitMQ", "needs micromamba on the PATH");
+            }
+        }
+        if self.selection.includes("packages") {
+            self.tests_packages = debian::is_root()?;
+            match self.tests_packages {
+                true => packages::install_test_tools()?,
+                false => counts.skip("package tests", packages::NEEDS_ROOT),
+            }
+        }
+        Ok(())
+    }
+
+    /// Builds the Spin applications and the Node host, and checks their components unless only some
+    /// jobs run.
     pub(super) fn build_guests(
         &mut self,
         toolchain: &Toolchain,
         replica: &BuiltComponent,
         counts: &mut TestCounts,
     ) -> Result<()> {
-        let (workspace, bless) = (self.workspace, self.args.bless);
+        let (workspace, selection, bless) = (self.workspace, self.selection, self.bless);
         let machine_paths = &machine_paths(workspace, toolchain)?;
-        // The emulator runs only the newest guest, but a real Spin may need the other.
-        let applications = match self.args.level() == Level::All || env::var_os("DAYFLY_SPIN").is_some() {
-            true => SpinPackage::package_all(workspace, toolchain, replica)?,
-            false => vec![SpinPackage::package_newest(workspace, toolchain, replica)?],
+        let mut check = |artifact: Artifact<'_>| match selection.is_partial() {
+            true => Ok(()),
+            false => artifact::check(workspace, &artifact, bless, counts),
         };
-        for SpinPackage { release, guest, .. } in &applications {
-            let (name, golden, imports) = (release.tests, release.golden, &spin::GUEST_IMPORTS);
-            artifact::check(
-                workspace,
-                &Artifact { name, bytes: guest, golden, imports, machine_paths },
-                bless,
-                counts,
-            )?;
+        if selection.needs(Need::Spin) {
+            // The emulator runs only the newest guest, but a real Spin may need the other.
+            let applications = match selection.level == Level::All || env::var_os("DAYFLY_SPIN").is_some() {
+                true => SpinPackage::package_all(workspace, toolchain, replica)?,
+                false => vec![SpinPackage::package_newest(workspace, toolchain, replica)?],
+            };
+            for SpinPackage { release, guest, .. } in &applications {
+                let (name, golden, imports) = (release.tests, release.golden, &spin::GUEST_IMPORTS);
+                check(Artifact { name, bytes: guest, golden, imports, machine_paths })?;
+            }
+            applications[0].export_to(&mut self.environment);
+            self.spin = applications.into_iter().next();
         }
-        applications[0].export_to(&mut self.environment);
-        self.spin = applications.into_iter().next();
-        let host = Artifact {
-            name: "host_component",
-            bytes: &host_component::build(workspace, toolchain)?.bytes,
-            golden: host_component::GOLDEN,
-            imports: &host_component::IMPORTS,
-            machine_paths,
-        };
-        artifact::check(workspace, &host, bless, counts)?;
-        embedded::build(workspace, toolchain).map(drop)
+        if selection.needs(Need::Embedded) {
+            let host = host_component::build(workspace, toolchain, replica.profile)?;
+            let (golden, imports) = (host_component::GOLDEN, &host_component::IMPORTS);
+            check(Artifact { name: "host_component", bytes: &host.bytes, golden, imports, machine_paths })?;
+            embedded::transpile(workspace, replica, &host)?;
+        }
+        Ok(())
     }
 
-    /// Builds the packages that contain a native binary. With `--all`, they contain the binary that
-    /// users run.
+    /// Builds the packages that contain a native binary.
     pub(super) fn package(mut self, forced: Option<ToolchainKind>, binaries: &[TestBinary]) -> Result<Self> {
         let workspace = self.workspace;
-        let program = match self.args.all {
-            true => DayflyBinary::build(workspace, forced, &[])?,
-            false => DayflyBinary::of_quick_build(workspace),
+        let (program, bootstrap) = match self.is_deployed {
+            true => (DayflyBinary::build(workspace, forced, &[])?, Bootstrap::Deployed),
+            false => (DayflyBinary::of_quick_build(workspace), Bootstrap::OfQuickBuild),
         };
-        self.packager.export_to(&self.packager.package_x86_64(&program)?, &mut self.environment)?;
+        if self.selection.needs(Need::Lambda) {
+            let packager = Packager::new(workspace, bootstrap);
+            packager.export_to(&packager.package_x86_64(&program)?, &mut self.environment)?;
+        }
         if let Some(application) = &self.spin {
             application.warm_cache(&quick_build::directory(workspace).join("spin-emulator"))?;
         }
@@ -151,7 +180,7 @@ impl<'a> OtherHosts<'a> {
     /// Adds the jobs and their environment variables, and removes the job that cannot run.
     pub(super) fn add_to(self, jobs: &mut Vec<Job<'a>>, common: &mut Command) {
         command::copy_environment(common, &self.environment);
-        jobs.retain(|job| self.has_object_stores || job.label() != object_stores::TESTS);
+        jobs.retain(|job| !self.lacks_object_stores || job.label() != object_stores::TESTS);
         jobs.extend(self.jobs);
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 
+use super::selection::Selection;
 use crate::harness::Job;
 use crate::test_binary::TestBinary;
 
@@ -48,33 +49,41 @@ pub(super) struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    /// Makes a job of each module of an integration test binary, and of each other binary.
-    pub(super) fn new(binaries: &[TestBinary], level: Level) -> Result<Self> {
+    /// Makes a job of each selected module of an integration test binary, and of each other
+    /// selected binary.
+    pub(super) fn new(binaries: &[TestBinary], selection: &Selection) -> Result<Self> {
         let mut plan = Self { jobs: Vec::new(), deferred: Vec::new() };
         let mut full_names = Vec::new();
         for binary in binaries {
-            if !binary.has_job_per_module() {
-                plan.jobs.push(binary.job());
-                continue;
+            if binary.has_job_per_module() {
+                let tests = binary.list()?;
+                full_names.extend(tests.iter().map(|test| format!("{}::{test}", binary.package())));
+                plan.add_modules(binary, tests, selection);
+            } else if selection.includes(&binary.label()) {
+                plan.jobs.push(binary.job(&selection.test_filters(&binary.label())));
             }
-            let mut modules: BTreeMap<String, Vec<String>> = BTreeMap::new();
-            for test in binary.list()? {
-                let full_name = format!("{}::{test}", binary.package());
-                if level < lowest_level(&full_name) {
-                    plan.deferred.push(full_name.clone());
-                } else {
-                    let module = test.split("::").next().unwrap_or_default();
-                    modules.entry(module.to_owned()).or_default().push(test);
-                }
-                full_names.push(full_name);
-            }
-            plan.jobs.extend(modules.iter().map(|(module, tests)| binary.job_of(module, tests)));
         }
-        // The lowest level does not build all tests.
-        if level > Level::Native {
+        // Other runs do not build all tests.
+        if selection.level > Level::Native && !selection.is_partial() {
             check_prefixes(&full_names)?;
         }
         Ok(plan)
+    }
+
+    fn add_modules(&mut self, binary: &TestBinary, tests: Vec<String>, selection: &Selection) {
+        let mut jobs: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for test in tests {
+            let label = format!("{}-{}", binary.package(), test.split("::").next().unwrap_or_default());
+            if !selection.test_filters(&label).iter().any(|filter| test.contains(filter)) {
+                continue;
+            }
+            let full_name = format!("{}::{test}", binary.package());
+            match selection.level < lowest_level(&full_name) {
+                true => self.deferred.push(full_name),
+                false => jobs.entry(label).or_default().push(test),
+            }
+        }
+        self.jobs.extend(jobs.into_iter().map(|(label, tests)| binary.module_job(label, &tests)));
     }
 }
 

@@ -29,7 +29,8 @@ impl Steps {
 
     /// Prints the times, the slow jobs, the skipped tests, any error and the totals.
     pub(super) fn report(self, outcome: Result<()>) -> ExitCode {
-        let TestCounts { passed, mut failed, skipped, slow_jobs } = self.counts;
+        let TestCounts { passed, mut failed, ref skipped, .. } = self.counts;
+        let slow_jobs = self.counts.slow_jobs();
         println!("\n== times");
         for (name, time) in &self.finished {
             println!("{:>8.1} s  {name}", time.as_secs_f64());
@@ -37,8 +38,8 @@ impl Steps {
         if !slow_jobs.is_empty() {
             println!("\n== jobs over {} s", SLOW_JOB.as_secs());
         }
-        for (time, label) in slow_jobs {
-            println!("{:>8.1} s  {label}", time.as_secs_f64());
+        for job in slow_jobs {
+            println!("{:>8.1} s  {}", job.time.as_secs_f64(), job.label);
         }
         if !skipped.is_empty() {
             println!("\n== skipped\n{}", skipped.join("\n"));

@@ -14,7 +14,7 @@ const PATH_SUFFIXES: [&str; 6] = [".rs", ".toml", ".md", ".wit", ".py", "/"];
 const UNCHECKED_PREFIXES: [&str; 5] = ["target/", "~/", "/", "$", ".spin/"];
 
 /// Returns a description of each broken link or missing path in the pages under `root`.
-pub fn missing(root: &Path) -> Result<Vec<String>> {
+pub(super) fn broken_references(root: &Path) -> Result<Vec<String>> {
     let (files, mut missing) = (files(root)?, Vec::new());
     for page in files.iter().filter(|file| file.ends_with(".md")) {
         let text = fs::read_to_string(root.join(page)).with_context(|| page.clone())?;
@@ -33,7 +33,7 @@ pub fn missing(root: &Path) -> Result<Vec<String>> {
 }
 
 /// Returns all paths under `root`, relative to it. Directories end with `/`.
-pub fn files(root: &Path) -> Result<BTreeSet<String>> {
+pub(super) fn files(root: &Path) -> Result<BTreeSet<String>> {
     let mut files = BTreeSet::new();
     collect(root, Path::new(""), &mut files)?;
     Ok(files)
@@ -90,22 +90,21 @@ fn has_heading(page: &Path, anchor: &str) -> Result<bool> {
     Ok(text.lines().filter_map(|line| line.strip_prefix('#')).any(|line| slug(line.trim_start_matches('#')) == anchor))
 }
 
-#[test]
-fn links_and_paths_in_pages_exist() -> Result<()> {
-    let missing = missing(&crate::guarantees::root())?;
-    ensure!(missing.is_empty(), "broken references:\n  {}", missing.join("\n  "));
-    Ok(())
-}
+#[cfg(test)]
+mod tests {
+    use dayfly_test_support::ScratchPath;
 
-#[test]
-fn broken_links_and_paths_are_reported() -> Result<()> {
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("pages");
-    fs::create_dir_all(directory.join("docs"))?;
-    let page =
-        "# A page\n[here](docs/b.md#two-words) [gone](docs/c.md) [gone](docs/b.md#three)\n`docs/b.md` `src/gone.rs`\n";
-    fs::write(directory.join("a.md"), page)?;
-    fs::write(directory.join("docs/b.md"), "## Two words\n[up](../a.md)\n")?;
-    let expected = ["a.md: the link docs/c.md", "a.md: the link docs/b.md#three", "a.md: src/gone.rs"];
-    ensure!(missing(&directory)? == expected, "{:?}", missing(&directory)?);
-    Ok(())
+    use super::*;
+
+    #[test]
+    fn broken_links_and_paths_are_reported() -> Result<()> {
+        let directory = ScratchPath::new("pages");
+        fs::create_dir_all(directory.join("docs"))?;
+        let page = "# A page\n[here](docs/b.md#two-words) [gone](docs/c.md) [gone](docs/b.md#three)\n`docs/b.md` `src/gone.rs`\n";
+        fs::write(directory.join("a.md"), page)?;
+        fs::write(directory.join("docs/b.md"), "## Two words\n[up](../a.md)\n")?;
+        let expected = ["a.md: the link docs/c.md", "a.md: the link docs/b.md#three", "a.md: src/gone.rs"];
+        assert_eq!(broken_references(&directory)?, expected);
+        Ok(())
+    }
 }
