@@ -61,6 +61,7 @@ fn trials(earlier: &Arc<EarlierComponent>) -> Vec<Trial> {
     };
     vec![
         trial("combined_features_match_the_reference_model", simulated::all_features),
+        trial("simulated_ttl_outlasts_the_upgrade", simulated::coverage),
         trial("a_long_outage_does_not_split_a_mixed_cluster", simulated::long_outage),
         trial("expire_applies_to_data_of_earlier", scenarios::expire),
         trial("both_share_a_bucket_with_deltas", storage::shared_bucket),

@@ -2,7 +2,6 @@
 //! upgrade from an earlier component. It uses a tenth of `DAYFLY_SEEDS` seeds, starting at
 //! `DAYFLY_FIRST_SEED`.
 
-use std::env;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
@@ -14,21 +13,30 @@ use dayfly_tests::simulation::client::get_request;
 use dayfly_tests::simulation::cluster::SimCluster;
 use dayfly_tests::simulation::features::{Situation, run_seeds};
 use dayfly_tests::simulation::plan::SimPlan;
+use dayfly_tests::simulation::seeds::{fraction, occurred, require_coverage, seeds};
 
 use crate::cluster::Side;
 use crate::earlier::EarlierComponent;
 
 /// Runs random clusters that are upgraded from `earlier`, and checks them against the model.
 pub fn all_features(earlier: &EarlierComponent) -> Result<()> {
-    let number = |variable: &str, default: u64| env::var(variable).map_or(Ok(default), |text| text.parse());
-    let (first, count) = (number("DAYFLY_FIRST_SEED", 0)?, number("DAYFLY_SEEDS", 200)?.div_ceil(10));
-    let report = run_seeds(first..first + count, Some(&ComponentFactory(earlier.runtime(Side::Earlier)?)));
+    let factory = ComponentFactory(earlier.runtime(Side::Earlier)?);
+    let report = run_seeds(fraction(seeds(200), 10), Some(&factory));
     let histories = Path::new(env!("CARGO_TARGET_TMPDIR")).join("features-upgraded");
     report.save_histories(&histories)?;
     ensure!(report.violations.is_empty(), "{report}");
-    let was_tested = report.situations.contains_key(&Situation::ReadOfTtlFromMixedCluster);
-    ensure!(count < 20 || was_tested, "no TTL outlasted an upgrade: {report}");
     Ok(())
+}
+
+/// Checks that the runs of [`all_features`] include a TTL that outlasts the upgrade.
+pub fn coverage(earlier: &EarlierComponent) -> Result<()> {
+    const PINNED: &[u64] = &[0];
+    let factory = ComponentFactory(earlier.runtime(Side::Earlier)?);
+    require_coverage(PINNED, [Situation::ReadOfTtlFromMixedCluster], |seed| {
+        let report = run_seeds(seed..seed + 1, Some(&factory));
+        ensure!(report.violations.is_empty(), "{report}");
+        Ok(occurred(report.situations))
+    })
 }
 
 /// Checks that a replica still writes TTLs in a format that the earlier version can read, even

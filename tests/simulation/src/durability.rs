@@ -8,6 +8,8 @@
 mod clients;
 mod history;
 mod run;
+mod situation;
 
 pub use history::Invariant;
 pub use run::{DurabilityReport, run_bucket_seeds, run_seeds, run_seeds_with_long_ttls};
+pub use situation::DurabilitySituation;

@@ -57,6 +57,7 @@ pub mod plan;
 pub mod platform;
 pub mod rng;
 pub mod run;
+pub mod seeds;
 pub mod shares;
 mod summary;
 pub mod trace;

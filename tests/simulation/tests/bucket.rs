@@ -11,10 +11,9 @@ use dayfly_simulation::client::get_request;
 use dayfly_simulation::cluster::SimCluster;
 use dayfly_simulation::node::SimNodeId;
 use dayfly_simulation::plan::{BucketPlan, SimPlan};
+use dayfly_simulation::seeds::seeds;
 use dayfly_simulation::{durability, features};
 use serde_json::{Value, json};
-
-use crate::random::seeds;
 
 const SEEDS: u64 = 60;
 const COUNTER: &str = "/v1/data/gcounter/n";
@@ -62,6 +61,15 @@ fn killing_all_replicas_loses_no_acknowledged_write() {
     let report = durability::run_bucket_seeds(seeds(SEEDS));
     println!("{report}");
     assert!(report.violations.is_empty(), "broken invariants: {:?}", report.violations.keys());
+}
+
+/// An increment that follows a deletion gets the deadline of a TTL that the deletion should have
+/// ended. Once this is fixed, require that the seed has no violation.
+#[test]
+fn known_fault_deleted_ttl_applies_in_seed_2000492() {
+    let report = durability::run_bucket_seeds(2_000_492..2_000_493);
+    println!("{report}");
+    assert!(report.violations.keys().eq([&durability::Invariant::DeletionEndsTtl]), "the known fault has changed");
 }
 
 /// A cluster whose hosts read the log only when a test says so.

@@ -3,18 +3,26 @@
 
 mod cases;
 
-use dayfly_simulation::durability::{Invariant, run_seeds, run_seeds_with_long_ttls};
+use anyhow::{Result, ensure};
+use dayfly_simulation::durability::{DurabilitySituation, Invariant, run_seeds, run_seeds_with_long_ttls};
 use dayfly_simulation::instance::CoreFactory;
-
-use crate::random::seeds;
+use dayfly_simulation::seeds::{occurred, require_coverage, seeds};
 
 #[test]
 fn acknowledged_writes_are_never_lost() {
-    let count = seeds(200).count();
     let report = run_seeds(seeds(200), &CoreFactory);
     println!("{report}");
     assert!(report.violations.is_empty(), "broken invariants: {:?}", report.violations.keys());
-    assert!(count < 200 || report.situations.values().all(|count| *count > 0), "a situation never occurred");
+}
+
+#[test]
+fn workload_reaches_every_situation() -> Result<()> {
+    const PINNED: &[u64] = &[0, 1, 3, 5, 15];
+    require_coverage(PINNED, DurabilitySituation::ALL, |seed| {
+        let report = run_seeds(seed..seed + 1, &CoreFactory);
+        ensure!(report.violations.is_empty(), "{report}");
+        Ok(occurred(report.situations))
+    })
 }
 
 #[test]
@@ -39,8 +47,26 @@ fn seeds_with_long_ttls_that_found_faults_pass() {
 /// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
 #[test]
 fn known_fault_deleted_ttl_extends_a_new_one() {
-    let report = run_seeds_with_long_ttls(13_016_685..13_016_686);
-    assert!(report.violations.keys().eq([&Invariant::DeletionEndsTtl]), "the known fault has changed: {report}");
+    assert_only_deletion_ends_ttl_is_broken(13_016_685);
+}
+
+/// Once this fault is fixed, move the seed to `seeds_with_long_ttls_that_found_faults_pass`.
+#[test]
+fn known_fault_deleted_ttl_applies_in_seed_13014378() {
+    assert_only_deletion_ends_ttl_is_broken(13_014_378);
+}
+
+/// Once this fault is fixed, move the seed to `seeds_with_long_ttls_that_found_faults_pass`.
+#[test]
+fn known_fault_deleted_ttl_applies_in_seed_14002078() {
+    assert_only_deletion_ends_ttl_is_broken(14_002_078);
+}
+
+#[track_caller]
+fn assert_only_deletion_ends_ttl_is_broken(seed: u64) {
+    let report = run_seeds_with_long_ttls(seed..seed + 1);
+    println!("{report}");
+    assert!(report.violations.keys().eq([&Invariant::DeletionEndsTtl]), "the known fault has changed");
 }
 
 #[test]

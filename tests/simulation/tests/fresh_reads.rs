@@ -9,10 +9,10 @@ use dayfly_simulation::cluster::SimCluster;
 use dayfly_simulation::instance::CoreFactory;
 use dayfly_simulation::node::SimNodeId;
 use dayfly_simulation::plan::SimPlan;
+use dayfly_simulation::seeds::seeds;
 use serde_json::{Value, json};
 
 use crate::join;
-use crate::random::seeds;
 
 const PATH: &str = "/v1/data/gset/k";
 
@@ -111,10 +111,16 @@ fn run(seed: u64) -> [usize; 2] {
 
 #[test]
 fn fresh_read_has_every_acknowledged_write() {
-    let count = seeds(30).count();
-    let [fresh, stale] = seeds(30).map(run).fold([0; 2], |sum, it| [sum[0] + it[0], sum[1] + it[1]]);
+    for seed in seeds(30) {
+        run(seed);
+    }
+}
+
+#[test]
+fn workload_has_many_reads_that_would_have_been_stale() {
+    let [fresh, stale] = (0..10).map(run).fold([0; 2], |sum, it| [sum[0] + it[0], sum[1] + it[1]]);
     println!("{fresh} fresh reads, of which {stale} would have been stale");
-    assert!(fresh > 50 * count && stale > fresh / 10);
+    assert!(fresh > 500 && stale > fresh / 10);
 }
 
 #[test]

@@ -18,6 +18,7 @@ mod overlay;
 mod programs;
 mod random;
 mod search;
+mod seeds;
 mod short_lived;
 mod sleep;
 mod store;

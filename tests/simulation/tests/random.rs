@@ -1,26 +1,17 @@
 //! Simulates whole clusters with random workloads and faults. `DAYFLY_SEEDS` sets the number of
-//! seeds (200 by default). To replay one seed with a full log:
+//! seeds (200 by default) and `DAYFLY_FIRST_SEED` the first. To replay one seed with a full log:
 //!
 //! ```sh
 //! DAYFLY_SEED=n DAYFLY_TEST_TRACE=1 \
 //!     cargo test --release -p dayfly-simulation one_seed -- --ignored --nocapture
 //! ```
 
-use std::ops::Range;
 use std::sync::atomic::Ordering;
 
+use anyhow::Result;
 use dayfly_simulation::instance::RecyclingFactory;
-use dayfly_simulation::run::{run_all, run_twice};
-
-fn env_number(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok().map(|text| text.parse().expect("the variable holds a number"))
-}
-
-/// Returns the seeds that `DAYFLY_FIRST_SEED` and `DAYFLY_SEEDS` select.
-pub fn seeds(default_count: u64) -> Range<u64> {
-    let first = env_number("DAYFLY_FIRST_SEED").unwrap_or(0);
-    first..first + env_number("DAYFLY_SEEDS").unwrap_or(default_count)
-}
+use dayfly_simulation::run::{run, run_all, run_twice};
+use dayfly_simulation::seeds::{env_number, occurred, require_coverage, seeds};
 
 #[test]
 fn random_clusters_are_safe_and_converge() {
@@ -56,13 +47,26 @@ fn random_clusters_are_safe_and_converge() {
         outcomes.iter().map(|(_, outcome)| outcome.stats.convergence_ms).max().unwrap_or(0),
     );
     assert!(failures.is_empty(), "{} of {count} seeds fail", failures.len());
-    assert!(moves > 0, "no instance was recycled");
-    assert!(count < 200 || sum(|v| v.baselines) > 0, "no deleted total came back without its writer noticing");
-    assert!(count < 200 || sum(|v| v.own_baselines) > 0, "no counter was deleted concurrently with an increment");
-    // Compact counter deltas abbreviate writer ids, and on rare occasions the receiver does not
-    // know the full id. Check that the runs still hit this case, so that a change to the workload
-    // or the faults cannot silently stop testing it.
-    assert!(count < 200 || sum(|v| v.unresolved) > 0, "no replica received packed counts of unknown writers");
+}
+
+#[test]
+fn workload_reaches_every_situation() -> Result<()> {
+    const PINNED: &[u64] = &[0, 1, 3, 120];
+    const SITUATIONS: [&str; 4] = [
+        "an instance is recycled",
+        "a deleted total comes back without its writer noticing",
+        "a counter is deleted concurrently with an increment",
+        // Packed counter deltas abbreviate writer ids, and on rare occasions the receiver does not
+        // know the full id.
+        "a replica receives packed counts of unknown writers",
+    ];
+    require_coverage(PINNED, SITUATIONS, |seed| {
+        let factory = RecyclingFactory::default();
+        let stats = run(seed, &factory, true)?.stats;
+        let recycles = factory.recycle_count.load(Ordering::Relaxed);
+        let counts = [recycles, stats.baselines, stats.own_baselines, stats.unresolved];
+        Ok(occurred(SITUATIONS.into_iter().zip(counts)))
+    })
 }
 
 #[test]

@@ -6,6 +6,7 @@ use dayfly_simulation::cluster::{SimCluster, SimEvent};
 use dayfly_simulation::instance::CoreFactory;
 use dayfly_simulation::node::{SimNodeId, SimNodePhase};
 use dayfly_simulation::plan::SimPlan;
+use dayfly_simulation::seeds::first_seed;
 
 const SEEDS: u64 = 16;
 const REPLICAS: usize = 6;
@@ -63,7 +64,7 @@ fn run_seed(seed: u64) -> Result<(usize, usize)> {
 #[test]
 fn complete_replica_has_every_confirmed_write() {
     let mut failures = Vec::new();
-    for seed in 0..SEEDS {
+    for seed in first_seed()..first_seed() + SEEDS {
         match run_seed(seed) {
             Ok((started, confirmed)) => {
                 assert!(

@@ -16,6 +16,8 @@ pub enum Invariant {
     DeletionEndsTtl,
     /// A replica that reports a complete copy has the writes from before its start.
     CompleteCopyIsWhole,
+    /// Replicas that have converged report `complete`, at the latest a retention after a crash.
+    CompletenessReturns,
     /// A value that was written with a TTL expires by the latest deadline that anyone set.
     ValueExpires,
     /// A counter whose writes all have `ttl_if_none` counts no increment older than the TTL.

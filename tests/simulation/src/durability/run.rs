@@ -5,12 +5,14 @@ use std::fmt;
 use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
+use dayfly_core::config::Config;
 use dayfly_core::effect::FrameId;
 use dayfly_core::http::Request;
 use serde_json::Value;
 
 use super::clients::{Client, Drawn, Key, KeyStyle};
 use super::history::{Attempt, Invariant, KeyHistory, Operation, RADIX, Reading};
+use super::situation::DurabilitySituation;
 use crate::client::{get_request, header};
 use crate::cluster::SimCluster;
 use crate::generate::pick;
@@ -37,7 +39,7 @@ pub struct DurabilityReport {
     /// For each broken invariant, the seeds that broke it, with their histories.
     pub violations: BTreeMap<Invariant, BTreeMap<u64, String>>,
     /// How often each fault and each kind of response occurred.
-    pub situations: BTreeMap<&'static str, u64>,
+    pub situations: BTreeMap<DurabilitySituation, u64>,
 }
 
 impl fmt::Display for DurabilityReport {
@@ -132,6 +134,8 @@ struct Run<'m> {
     is_broker_optional: bool,
     skew_ms: u64,
     started_at: u64,
+    /// The time until which replicas may report the writes that the latest crash lost as missing.
+    incomplete_until: u64,
     log: Vec<(Option<usize>, String)>,
     report: DurabilityReport,
 }
@@ -163,6 +167,7 @@ impl<'m> Run<'m> {
         Self {
             seed,
             started_at: cluster.now,
+            incomplete_until: 0,
             cluster,
             keys,
             focus: 0,
@@ -210,7 +215,9 @@ impl<'m> Run<'m> {
         self.outlast_faults()?;
         // Let every TTL pass.
         self.advance(100_000)?;
-        self.converge()
+        self.converge()?;
+        self.crash_after_failed_publish()?;
+        self.outlast_missing_writes()
     }
 
     fn note(&mut self, key: Option<usize>, text: String) {
@@ -218,7 +225,7 @@ impl<'m> Run<'m> {
         self.log.push((key, format!("{:>8} {text}", self.cluster.now - self.started_at)));
     }
 
-    fn count(&mut self, situation: &'static str, has_occurred: bool) {
+    fn count(&mut self, situation: DurabilitySituation, has_occurred: bool) {
         *self.report.situations.entry(situation).or_default() += u64::from(has_occurred);
     }
 
@@ -257,11 +264,30 @@ impl<'m> Run<'m> {
     fn kill(&mut self, node: SimNodeId) {
         if self.has_survivor(node) {
             self.note(None, format!("r{} is killed", node.0));
-            self.count("kill", true);
+            self.count(DurabilitySituation::Kill, true);
             self.cluster.kill(node);
+            // The retention of a missing write counts from the end of its writer id's lifetime,
+            // which lasts a quarter of the retention and the skew, on the writer's clock.
+            let Config { retention_ms, skew_ms, .. } = self.cluster.plan.config;
+            self.incomplete_until = self.cluster.now + (retention_ms + skew_ms) / 4 + self.skew_ms + retention_ms;
             self.faults.remove(&node);
             self.bootstrapping.remove(&node);
         }
+    }
+
+    /// Kills a replica after one publish has failed and a later one has succeeded, so that its peers
+    /// may know of a write that they never receive. The random faults seldom cause this.
+    fn crash_after_failed_publish(&mut self) -> Result<()> {
+        let node = pick(&mut self.rng, &self.cluster.living());
+        for (key, failure) in [("lost", 1_000), ("delivered", 0)] {
+            self.cluster.plan.failure = failure;
+            let get = get_request(&format!("/v1/data/gcounter/{key}"));
+            self.cluster
+                .query(node, &Request { method: "POST".into(), body: br#"{"increment":1}"#.to_vec(), ..get })?;
+            self.advance(20)?;
+        }
+        self.kill(node);
+        self.advance(2_000)
     }
 
     /// Replaces all replicas while they are writing.
@@ -284,7 +310,7 @@ impl<'m> Run<'m> {
         let is_long = fault != Fault::Busy && self.rng.below(if current.is_some() { 2 } else { 8 }) == 0;
         let longest_ms = if fault == Fault::Busy { 6_000 } else { pick(&mut self.rng, &[3_000, 8_000, 25_000]) };
         let ms = if is_long { self.beyond_retention_ms() } else { self.rng.below(longest_ms) };
-        self.count("freeze beyond the retention, after a partition", is_long && current.is_some());
+        self.count(DurabilitySituation::LongFreezeAfterPartition, is_long && current.is_some());
         self.inject(node, fault, ms)
     }
 
@@ -297,7 +323,7 @@ impl<'m> Run<'m> {
     /// last one alone has the latest writes. They return in any order.
     fn lose_all_replicas(&mut self) -> Result<()> {
         self.outlast_faults()?;
-        self.count("all replicas away beyond the retention", true);
+        self.count(DurabilitySituation::AllReplicasAway, true);
         for node in self.cluster.living() {
             for _ in 0..3 {
                 self.send_from_some_client()?;
@@ -385,7 +411,10 @@ impl<'m> Run<'m> {
             let has_response = acknowledged_at.is_some() && self.rng.below(8) > 0;
             let is_exhausted = attempts.len() as u64 + 1 >= RADIX || now > open.began + RETRY_MS;
             if has_response || is_exhausted || self.clients[index].0.style == KeyStyle::Absent {
-                self.count("next sequence number", has_response && self.clients[index].0.style == KeyStyle::Sequenced);
+                self.count(
+                    DurabilitySituation::NextSequenceNumber,
+                    has_response && self.clients[index].0.style == KeyStyle::Sequenced,
+                );
                 let is_clean = has_response && self.keys[open.key].1.operations[open.operation].attempts.len() == 1;
                 self.clients[index].0.finish(is_clean, &mut self.rng);
             } else if now < open.retry_at {
@@ -414,7 +443,7 @@ impl<'m> Run<'m> {
         let before = self.read(node, key)?;
         let response = self.cluster.query(node, &Request { headers, ..open.drawn.http.clone() })?;
         open.held = header(&response, "dayfly-lease").map(|id| (node, id.to_owned()));
-        self.count("held retry", is_retry && open.held.is_some());
+        self.count(DurabilitySituation::HeldRetry, is_retry && open.held.is_some());
         let after = self.read(node, key)?;
         let (body, status) = (String::from_utf8_lossy(&open.drawn.http.body), response.status);
         let deadline = after.deadline.map(|it| it - self.started_at);
@@ -423,9 +452,9 @@ impl<'m> Run<'m> {
             format!("r{} #{operation} {body} -> {status} {:?} until {deadline:?}", node.0, after.values),
         );
         ensure!(matches!(status, 200 | 503), "unexpected response {}", String::from_utf8_lossy(&response.body));
-        self.count("rejected attempt", status == 503);
+        self.count(DurabilitySituation::RejectedAttempt, status == 503);
         if status == 200 {
-            self.count("accepted retry", is_retry);
+            self.count(DurabilitySituation::AcceptedRetry, is_retry);
             let deadline = open.drawn.ttl_ms.map(|ms| self.cluster.node(node).clock(at).0 + ms);
             let sent = &mut self.keys[key].1.operations[operation];
             sent.attempts.push(Attempt { at, deadline, before, after });
@@ -489,12 +518,41 @@ impl<'m> Run<'m> {
             let (mut digests, mut is_settled) = (Vec::new(), self.faults.is_empty());
             for node in self.cluster.in_phase(SimNodePhase::Awake) {
                 let status = self.get(node, &get_request("/v1/status"))?;
-                // A write that died unconfirmed can keep `complete` false for a whole retention.
                 is_settled &= self.cluster.node(node).serve_anyone && status["unsettled"] == 0;
                 digests.push(status["root"].clone());
             }
             agreements = if is_settled && digests.iter().all(|it| *it == digests[0]) { agreements + 1 } else { 0 };
         }
-        self.cluster.living().into_iter().try_for_each(|node| self.check(node, self.cluster.now, None))
+        self.cluster.living().into_iter().try_for_each(|node| self.check(node, self.cluster.now, None))?;
+        self.check_completeness()
+    }
+
+    /// Checks that every replica reports `complete`, unless a crash may have lost writes within the
+    /// retention.
+    fn check_completeness(&mut self) -> Result<()> {
+        if self.cluster.now > self.incomplete_until
+            && let Some(node) = self.incomplete_replica()?
+        {
+            self.report_violation(Invariant::CompletenessReturns, None, &format!("r{} is not complete", node.0));
+        }
+        Ok(())
+    }
+
+    /// If a replica still reports missing writes, waits until it must have given up on them.
+    fn outlast_missing_writes(&mut self) -> Result<()> {
+        if self.incomplete_replica()?.is_some() {
+            self.count(DurabilitySituation::IncompleteAfterCrash, true);
+            self.advance((self.incomplete_until + 1).saturating_sub(self.cluster.now))?;
+        }
+        self.check_completeness()
+    }
+
+    fn incomplete_replica(&mut self) -> Result<Option<SimNodeId>> {
+        for node in self.cluster.living() {
+            if self.get(node, &get_request("/v1/status"))?["complete"] != true {
+                return Ok(Some(node));
+            }
+        }
+        Ok(None)
     }
 }

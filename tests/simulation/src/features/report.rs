@@ -219,11 +219,6 @@ impl FeatureReport {
         }
         Ok(())
     }
-
-    /// Returns the situations that no seed reached.
-    pub fn missing_situations(&self) -> Vec<Situation> {
-        Situation::ALL.into_iter().filter(|situation| !self.situations.contains_key(situation)).collect()
-    }
 }
 
 /// Prints the end of the shortest history for each violated rule, followed by the counts.

@@ -11,11 +11,11 @@ use dayfly_simulation::generate::pick;
 use dayfly_simulation::node::{SimNodeId, SimNodePhase};
 use dayfly_simulation::plan::SimPlan;
 use dayfly_simulation::rng::SimRng;
+use dayfly_simulation::seeds::{fraction, occurred, require_coverage, seeds};
 use dayfly_simulation::types::KeyAction;
 use serde_json::Value;
 
 use super::{COUNTER, FoldingHarness, RETENTION_MS, plan};
-use crate::random::seeds;
 use crate::{operate, value};
 
 const FOUNDER: SimNodeId = SimNodeId(0);
@@ -138,14 +138,17 @@ impl FoldingFaultRun {
 
 #[test]
 fn random_clusters_fold_and_stay_exact() {
-    let (mut counts, mut failed) = ([0; 2], Vec::new());
-    for seed in seeds(200).take(seeds(200).count().div_ceil(10)) {
-        match std::panic::catch_unwind(|| FoldingFaultRun::new(seed).run()) {
-            Ok(more) => counts = std::array::from_fn(|at| counts[at] + more[at]),
-            Err(_) => failed.push(seed),
-        }
-    }
-    println!("folded, inherited: {counts:?}");
+    let fails = |seed: &u64| std::panic::catch_unwind(|| FoldingFaultRun::new(*seed).run()).is_err();
+    let failed: Vec<u64> = fraction(seeds(200), 10).filter(fails).collect();
     assert!(failed.is_empty(), "these seeds fail: {failed:?}");
-    assert!(counts.iter().all(|count| *count > 0), "a coverage counter is zero");
+}
+
+#[test]
+fn workload_reaches_every_situation() -> anyhow::Result<()> {
+    const PINNED: &[u64] = &[0];
+    const SITUATIONS: [&str; 2] = ["a writer is folded", "a replica takes over a writer id"];
+    require_coverage(PINNED, SITUATIONS, |seed| {
+        let counts = FoldingFaultRun::new(seed).run();
+        Ok(occurred(SITUATIONS.into_iter().zip(counts)))
+    })
 }

@@ -12,6 +12,7 @@ use dayfly_simulation::generate::pick;
 use dayfly_simulation::node::{SimNodeId, SimNodePhase};
 use dayfly_simulation::plan::SimPlan;
 use dayfly_simulation::rng::SimRng;
+use dayfly_simulation::seeds::{fraction, occurred, require_coverage, seeds};
 use serde_json::json;
 
 use super::{
@@ -19,7 +20,6 @@ use super::{
     reply, request,
 };
 use crate::converge;
-use crate::random::seeds;
 
 const FOUNDER: SimNodeId = SimNodeId(0);
 const STEPS: u64 = 400;
@@ -339,15 +339,22 @@ impl ProgramFaultRun {
 
 #[test]
 fn random_clusters_keep_their_bounds_and_fire_once() {
-    let count = seeds(200).count().div_ceil(6);
-    let (mut counts, mut failed) = ([0; 4], Vec::new());
-    for seed in seeds(200).take(count) {
-        match std::panic::catch_unwind(|| ProgramFaultRun::new(seed).run()) {
-            Ok(more) => counts = std::array::from_fn(|at| counts[at] + more[at]),
-            Err(_) => failed.push(seed),
-        }
-    }
-    println!("sold, locked, folded, dropped: {counts:?}");
+    let fails = |seed: &u64| std::panic::catch_unwind(|| ProgramFaultRun::new(*seed).run()).is_err();
+    let failed: Vec<u64> = fraction(seeds(200), 6).filter(fails).collect();
     assert!(failed.is_empty(), "these seeds fail: {failed:?}");
-    assert!(count < 30 || counts.iter().all(|count| *count > 0), "a coverage counter is zero");
+}
+
+#[test]
+fn workload_reaches_every_situation() -> anyhow::Result<()> {
+    const PINNED: &[u64] = &[0, 7];
+    const SITUATIONS: [&str; 4] = [
+        "a decrement succeeds",
+        "a dead replica leaves an amount reserved",
+        "a writer is folded",
+        "an inbox drops a frame",
+    ];
+    require_coverage(PINNED, SITUATIONS, |seed| {
+        let counts = ProgramFaultRun::new(seed).run();
+        Ok(occurred(SITUATIONS.into_iter().zip(counts)))
+    })
 }
