@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory};
 use dayfly_tests::node::fresh_cluster;
@@ -73,25 +73,45 @@ fn unresponsive_store_fails_requests_and_the_health_check() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn connection_that_drops_during_the_start_is_replaced() -> Result<()> {
-    let (cluster, state, proxy) = (fresh_cluster("spin"), SpinStateDirectory::new()?, super::broker_proxy()?);
+    const ATTEMPTS: usize = 10;
+    for _ in 0..ATTEMPTS {
+        let state = SpinStateDirectory::new()?;
+        let Some(application) = start_with_dropped_connection(&state)? else { continue };
+        await_that("a write is confirmed", || Ok(add(&application, "x")?.status == 200))?;
+        ensure!(application.stats()?["outbound"]["connections"].as_u64() > Some(1), "the connection was not replaced");
+        return application.kill();
+    }
+    bail!("in {ATTEMPTS} attempts, the start timed out before its connection could be cut")
+}
+
+/// Starts an application, and cuts its broker connection while its replica is starting. Returns
+/// `None` if the replica gave up on its store first, which can happen on a busy machine.
+fn start_with_dropped_connection(state: &SpinStateDirectory) -> Result<Option<SpinApplication>> {
+    let (cluster, proxy) = (fresh_cluster("spin"), super::broker_proxy()?);
     let broker = super::proxy_variables(&proxy)?;
     let mut variables = vec![("cluster", &*cluster)];
     variables.extend(broker.iter().map(|(name, value)| (*name, &**value)));
-    let application = SpinApplication::start_with(SpinRuntime::Emulator, &state, &variables, &[])?;
+    let application = SpinApplication::start_with(SpinRuntime::Emulator, state, &variables, &[])?;
     // The replica connects before it loads the store, so this holds it between the two steps.
     application.stall_store(true)?;
-    thread::scope(|scope| {
+    let response = thread::scope(|scope| {
         let read = scope.spawn(|| application.get("/v1/status"));
-        // Listing the inboxes may take longer than the instance waits for its store.
         await_that("the replica has its inbox", || Ok(read.is_finished() || !super::inboxes(&cluster)?.is_empty()))?;
         proxy.cut();
         proxy.restore();
+        let was_starting = !read.is_finished();
         application.stall_store(false)?;
-        // Spin responds with 500 if the instance traps. A 503 means that the stall lasted too long.
         let response = read.join().expect("reading does not panic")?;
-        ensure!(matches!(response.status, 200 | 503), "{response:?}");
-        await_that("a write is confirmed", || Ok(add(&application, "x")?.status == 200))
-    })
+        ensure!(was_starting || response.status == 503, "the start did not wait for the store: {response:?}");
+        Ok(response)
+    })?;
+    if response.status == 503 && String::from_utf8_lossy(&response.body).contains("did not respond") {
+        application.kill()?;
+        return Ok(None);
+    }
+    // Spin responds with 500 if the instance traps.
+    ensure!(response.status == 200, "{response:?}");
+    Ok(Some(application))
 }
 
 #[test]
