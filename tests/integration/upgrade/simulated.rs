@@ -30,7 +30,7 @@ pub fn all_features(earlier: &EarlierComponent) -> Result<()> {
 
 /// Checks that the runs of [`all_features`] include a TTL that outlasts the upgrade.
 pub fn coverage(earlier: &EarlierComponent) -> Result<()> {
-    const PINNED: &[u64] = &[0];
+    const PINNED: &[u64] = &[1];
     let factory = ComponentFactory(earlier.runtime(Side::Earlier)?);
     require_coverage(PINNED, [Situation::ReadOfTtlFromMixedCluster], |seed| {
         let report = run_seeds(seed..seed + 1, Some(&factory));
