@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use super::canary::{self, Denial};
 use super::event_log::SoakEventLog;
 use super::finding::{FindingKind, Key};
+use super::settings::SoakSettings;
 use crate::client::RawHttpClient;
 use crate::node::{broker_url, fresh_cluster};
 use crate::process::{DayflyProcess, program_file};
@@ -37,6 +38,12 @@ const OVERWRITING_MS: (u64, u64) = (500, 4_000);
 const SAVE_SECONDS: &str = "0.5";
 /// The timeout for each step. It is long enough to outlast a broker outage.
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// How long replicas that have converged may take to report `complete`. It is well below the
+/// retention, after which they would stop reporting a write that was lost.
+const COMPLETE_TIMEOUT: Duration = Duration::from_secs(SoakSettings::RETENTION_S / 2);
+/// How long replicas may report the writes that a crash lost as missing. The retention counts from
+/// the end of the writer id's lifetime, which lasts about a quarter of the retention.
+const INCOMPLETE_AFTER_CRASH: Duration = Duration::from_secs(SoakSettings::RETENTION_S * 5 / 4);
 const POLL: Duration = Duration::from_millis(100);
 
 /// Whether the replicas run in separate processes or share one.
@@ -84,6 +91,7 @@ impl RecoveryCluster {
             self.running = self.start(LaunchMode::Nodes, |_| Ok(()))?;
             self.fill()?;
             self.await_all()?;
+            self.await_complete(COMPLETE_TIMEOUT)?;
             log.record("the recovery cluster is populated");
         }
         self.visit()?;
@@ -91,11 +99,14 @@ impl RecoveryCluster {
         self.shut_down()?;
         self.stored = (self.visits.0, self.seen);
         log.record("the recovery cluster has shut down");
-        self.recover(mode, rng, log)
+        let summary = self.recover(mode, rng, log)?;
+        self.await_complete(COMPLETE_TIMEOUT)?;
+        Ok(summary)
     }
 
     /// Kills all replicas while they are saving keys that are being overwritten, then restarts
-    /// them. Checks that no key is missing and that the overwrite batches stayed atomic.
+    /// them. Checks that no key is missing, that the overwrite batches stayed atomic, and that the
+    /// replicas report `complete` once the retention has passed.
     ///
     /// # Errors
     /// Fails if a check or the restart fails.
@@ -121,6 +132,9 @@ impl RecoveryCluster {
         self.visits = (self.stored.0, self.visits.0 + self.visits.1 - self.stored.0);
         let summary = self.recover(mode, rng, log)?;
         self.seen = self.surviving_round()?;
+        // A crash loses unsaved batches. If a later one survives in an inbox, the replicas see the
+        // gap, and rightly report that writes are missing.
+        self.await_complete(INCOMPLETE_AFTER_CRASH + COMPLETE_TIMEOUT)?;
         Ok(summary)
     }
 
@@ -212,7 +226,8 @@ impl RecoveryCluster {
     fn start(&self, mode: LaunchMode, on_listening: impl Fn(&str) -> Result<()> + Sync) -> Result<Vec<DayflyProcess>> {
         let (broker, replicas) = (broker_url()?, REPLICAS.to_string());
         let common = ["--json", "--listen", "127.0.0.1:0", "--broker", &broker, "--cluster", &self.cluster];
-        let common = common.into_iter().chain(["--save-seconds", SAVE_SECONDS]);
+        let retention = SoakSettings::RETENTION_S.to_string();
+        let common = common.into_iter().chain(["--save-seconds", SAVE_SECONDS, "--retention", &retention]);
         let commands: Vec<Vec<String>> = match mode {
             LaunchMode::Up => {
                 vec![["up", "--replicas", &replicas, "--data", &self.data("")?].map(str::to_owned).to_vec()]
@@ -281,12 +296,7 @@ impl RecoveryCluster {
             let roots: BTreeSet<&str> = states.iter().filter_map(|(status, _)| status["root"].as_str()).collect();
             let has_all = |(status, visits): &(Value, u64)| {
                 let keys = KEYS + u64::from(*visits > 0);
-                // A crash loses unsaved batches. If a later one survives in an inbox, the replicas
-                // see the gap, and rightly report that writes are missing.
-                let may_lack_writes = self.overwritten > 0;
-                (may_lack_writes || status["complete"] == true)
-                    && status["keys"] == keys
-                    && (least..=most).contains(visits)
+                status["keys"] == keys && (least..=most).contains(visits)
             };
             if roots.len() == 1 && states.iter().all(has_all) && self.urls().all(is_ready) {
                 return Ok(());
@@ -294,6 +304,19 @@ impl RecoveryCluster {
             if Instant::now() >= until {
                 bail!("expected {KEYS} keys and {least} to {most} visits, found {states:?}");
             }
+            thread::sleep(POLL);
+        }
+    }
+
+    /// Waits until no replica reports missing writes.
+    fn await_complete(&self, timeout: Duration) -> Result<()> {
+        let until = Instant::now() + timeout;
+        loop {
+            let states: Vec<(Value, u64)> = self.urls().map(state).collect::<Result<_>>()?;
+            if states.iter().all(|(status, _)| status["complete"] == true) {
+                return Ok(());
+            }
+            ensure!(Instant::now() < until, "not complete {timeout:?} after converging: {states:?}");
             thread::sleep(POLL);
         }
     }
