@@ -2,18 +2,15 @@
 //! that the planner schedules, and handles responses, signals and commands from stdin.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::pricing::{LambdaBill, MONTH_S, Prices};
-use dayfly_common::clock::system_now_ms;
 use serde_json::json;
 
-use super::call::WakeClient;
+use super::environment::{KeeperEnvironment, KeeperEvent};
 use super::planner::{AwakeReport, Planner, Wake, WakePolicy};
 use super::reporter::KeeperReporter;
 use super::response::{WakeEvent, WakeFailure, WakeFailureKind, WakeResult};
@@ -22,17 +19,9 @@ use super::target::{REPLICAS_MAX, TargetSpec, WakeTarget};
 use crate::client::Failure;
 use crate::client::text::{excerpt, printable};
 
-/// Stack size of a wake thread. Kept small because there is one thread per pending request.
-const STACK_BYTES: usize = 512 * 1_024;
 const SLEEP_MAX: Duration = Duration::from_secs(3_600);
 /// How often to repeat the warning that no replica with a full copy of the data is awake.
 const AT_RISK_WARNING_INTERVAL: Duration = Duration::from_secs(10);
-
-pub enum KeeperEvent {
-    Outcome { id: u64, outcome: WakeEvent },
-    Line(String),
-    Signal,
-}
 
 pub struct KeeperOptions {
     pub policy: WakePolicy,
@@ -51,16 +40,15 @@ struct TargetState {
     failure: Option<WakeFailure>,
 }
 
-pub struct RemoteKeeper {
+pub struct RemoteKeeper<E> {
     options: KeeperOptions,
-    caller: WakeClient,
+    environment: E,
     planner: Planner,
     targets: Vec<TargetState>,
     /// The target index and start time of each wake request that is pending or still streaming, by
     /// request id.
     calls: BTreeMap<u64, (usize, Duration)>,
     reporter: KeeperReporter,
-    began: Instant,
     shutting_down: bool,
     /// When the "data at risk" warning was last printed, or `None` if the data is not at risk.
     last_at_risk_warning: Option<Duration>,
@@ -68,17 +56,16 @@ pub struct RemoteKeeper {
     warned_clock_skew: bool,
 }
 
-impl RemoteKeeper {
-    pub fn new(options: KeeperOptions, caller: WakeClient, specs: Vec<TargetSpec>, reporter: KeeperReporter) -> Self {
+impl<E: KeeperEnvironment> RemoteKeeper<E> {
+    pub fn new(options: KeeperOptions, environment: E, specs: Vec<TargetSpec>, reporter: KeeperReporter) -> Self {
         let planner = Planner::new(options.policy, options.seed);
         let mut keeper = Self {
             options,
-            caller,
+            environment,
             planner,
             targets: Vec::new(),
             calls: BTreeMap::new(),
             reporter,
-            began: Instant::now(),
             shutting_down: false,
             last_at_risk_warning: None,
             was_ever_complete: false,
@@ -108,9 +95,9 @@ impl RemoteKeeper {
 
     /// Runs until a signal arrives or the `--for` duration elapses. Fails if no target ever
     /// responded successfully.
-    pub fn keep(mut self, sender: &Sender<KeeperEvent>, events: &Receiver<KeeperEvent>) -> anyhow::Result<()> {
+    pub fn keep(mut self) -> anyhow::Result<()> {
         loop {
-            let now = self.began.elapsed();
+            let now = self.environment.elapsed();
             if !self.shutting_down && self.options.run_duration.is_some_and(|run_duration| now >= run_duration) {
                 self.begin_shutdown("the --for duration has elapsed")?;
             }
@@ -119,7 +106,7 @@ impl RemoteKeeper {
             }
             if !self.shutting_down {
                 for wake in self.planner.due(now) {
-                    self.begin(wake, now, sender)?;
+                    self.begin(wake, now)?;
                 }
             } else if self.planner.waking() == 0 {
                 break;
@@ -129,12 +116,8 @@ impl RemoteKeeper {
                 let status = self.status(now);
                 self.reporter.show(now, &status, false)?;
             }
-            match events.recv_timeout(self.pause(now)) {
-                Ok(event) => self.handle_event(event)?,
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => {
-                    unreachable!("the event channel cannot disconnect while the keeper holds a sender")
-                }
+            if let Some(event) = self.environment.next_event(self.pause(now)) {
+                self.handle_event(event)?;
             }
         }
         self.end()
@@ -148,24 +131,15 @@ impl RemoteKeeper {
         next.map_or(SLEEP_MAX, |next| next.saturating_sub(now)).min(SLEEP_MAX)
     }
 
-    fn begin(&mut self, wake: Wake, now: Duration, sender: &Sender<KeeperEvent>) -> io::Result<()> {
+    fn begin(&mut self, wake: Wake, now: Duration) -> io::Result<()> {
         let state = &mut self.targets[wake.target];
         state.bill.begun(wake.id, now);
         self.calls.insert(wake.id, (wake.target, now));
-        let (caller, target, uses_linger) = (self.caller.clone(), state.target.clone(), Arc::clone(&state.uses_linger));
-        let sender = sender.clone();
-        thread::Builder::new().name("wake".to_owned()).stack_size(STACK_BYTES).spawn(move || {
-            caller.wake(&target, &uses_linger, |outcome| {
-                // Sending fails only if the event loop has already exited, and then the result is
-                // not needed.
-                let _ = sender.send(KeeperEvent::Outcome { id: wake.id, outcome });
-            });
-        })?;
-        Ok(())
+        self.environment.send_wake(wake.id, &state.target, &state.uses_linger)
     }
 
     fn handle_event(&mut self, event: KeeperEvent) -> anyhow::Result<()> {
-        let now = self.began.elapsed();
+        let now = self.environment.elapsed();
         match event {
             KeeperEvent::Outcome { id, outcome } => {
                 let Some((target, begun)) = self.calls.get(&id).copied() else { return Ok(()) };
@@ -241,7 +215,7 @@ impl RemoteKeeper {
     fn until(&mut self, begun: Duration, now: Duration, response: &WakeResult) -> io::Result<Duration> {
         let requested_end = begun + self.options.policy.awake;
         let Some(reported_ms) = response.awake_until else { return Ok(requested_end) };
-        let now_ms = system_now_ms();
+        let now_ms = self.environment.unix_ms();
         if reported_ms > now_ms {
             return Ok(requested_end.min(now + Duration::from_millis(reported_ms - now_ms)));
         }
@@ -359,7 +333,7 @@ impl RemoteKeeper {
     }
 
     fn end(mut self) -> anyhow::Result<()> {
-        let now = self.began.elapsed();
+        let now = self.environment.elapsed();
         let status = self.status(now);
         self.reporter.show(now, &status, true)?;
         let awake: usize = status.rows.iter().map(|row| row.view.awake).sum();
@@ -410,13 +384,5 @@ impl RemoteKeeper {
     }
 }
 
-pub fn spawn_stdin_reader(sender: Sender<KeeperEvent>) -> io::Result<()> {
-    thread::Builder::new().name("input".to_owned()).spawn(move || {
-        for line in io::stdin().lock().lines().map_while(Result::ok) {
-            if sender.send(KeeperEvent::Line(line)).is_err() {
-                return;
-            }
-        }
-    })?;
-    Ok(())
-}
+#[cfg(test)]
+mod tests;

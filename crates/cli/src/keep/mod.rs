@@ -4,11 +4,12 @@
 //! - `target` parses the Lambda functions and URLs to keep awake.
 //! - `planner` schedules wake requests, using `backoff` after failures.
 //! - `call` sends the requests through `lambda` or `url`.
-//! - `keeper` is the event loop that connects these parts.
+//! - `keeper` is the event loop that connects these parts, and `environment` its clock and input.
 //! - `status` and `reporter` print progress and cost, and `schedule` implements `--dry-run`.
 
 mod backoff;
 pub mod call;
+mod environment;
 mod keeper;
 mod lambda;
 mod planner;
@@ -20,7 +21,6 @@ pub mod target;
 mod url;
 
 use std::io::{self, Write};
-use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -32,7 +32,8 @@ use crate::client::access::AccessArgs;
 use crate::client::arguments::duration;
 use crate::pricing::{LambdaArchitecture, Prices};
 use call::WakeClient;
-use keeper::{KeeperEvent, KeeperOptions, RemoteKeeper};
+use environment::ProcessEnvironment;
+use keeper::{KeeperOptions, RemoteKeeper};
 use planner::WakePolicy;
 use reporter::KeeperReporter;
 use schedule::DryRunSchedule;
@@ -168,12 +169,7 @@ pub fn run(args: &KeepArgs) -> anyhow::Result<()> {
         return Ok(writeln!(io::stdout().lock(), "{text}")?);
     }
     let access = args.access.check(args.targets.iter().filter_map(|spec| spec.target.url()))?;
-    let (sender, events) = mpsc::channel();
-    ctrlc::set_handler({
-        let sender = sender.clone();
-        // Sending fails only if the event loop has already exited, so the signal can be ignored.
-        move || drop(sender.send(KeeperEvent::Signal))
-    })?;
+    let environment = ProcessEnvironment::new(WakeClient::new(args.seconds, args.endpoint_url.clone(), access))?;
     let reporter = KeeperReporter::new(args.json, args.every);
     let text = format!("dayfly: keeping {}; press Ctrl-C to stop", listed(&args.targets));
     let targets: Vec<_> =
@@ -190,10 +186,7 @@ pub fn run(args: &KeepArgs) -> anyhow::Result<()> {
         run_duration: args.lasts,
         seed: getrandom::u64().expect("the system provides randomness"),
     };
-    let caller = WakeClient::new(args.seconds, args.endpoint_url.clone(), access);
-    let keeper = RemoteKeeper::new(options, caller, args.targets.clone(), reporter);
-    keeper::spawn_stdin_reader(sender.clone())?;
-    keeper.keep(&sender, &events)
+    RemoteKeeper::new(options, environment, args.targets.clone(), reporter).keep()
 }
 
 fn check(args: &KeepArgs) -> anyhow::Result<()> {

@@ -17,8 +17,11 @@ pub struct KeeperReporter {
     next: Duration,
 }
 
+/// A function that prints or records one JSON event.
+pub type JsonSink = Box<dyn Fn(&Value) -> io::Result<()>>;
+
 enum KeeperOutput {
-    Json,
+    Json(JsonSink),
     Lines,
     Table(ProgressBar),
 }
@@ -27,9 +30,10 @@ impl KeeperReporter {
     /// Creates a reporter that prints the status at intervals of `every`. A live table is redrawn
     /// every second instead.
     pub fn new(json: bool, every: Duration) -> Self {
-        let output = if json {
-            KeeperOutput::Json
-        } else if io::stdout().is_terminal() {
+        if json {
+            return Self::json(Box::new(|object| write(&object.to_string())), every);
+        }
+        let output = if io::stdout().is_terminal() {
             let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stdout());
             bar.set_style(ProgressStyle::with_template("{msg}").expect("the template is well formed"));
             KeeperOutput::Table(bar)
@@ -40,11 +44,16 @@ impl KeeperReporter {
         Self { output, every, next: Duration::ZERO }
     }
 
+    /// Creates a reporter that passes each event to `sink`, and the status at intervals of `every`.
+    pub fn json(sink: JsonSink, every: Duration) -> Self {
+        Self { output: KeeperOutput::Json(sink), every, next: Duration::ZERO }
+    }
+
     /// Reports an event: prints `object` in JSON mode, and otherwise `text`, if any. Warnings are
     /// printed to stderr.
     pub fn report_event(&self, is_warning: bool, text: Option<&str>, object: &Value) -> io::Result<()> {
         match (&self.output, text) {
-            (KeeperOutput::Json, _) => write(&object.to_string()),
+            (KeeperOutput::Json(sink), _) => sink(object),
             (_, None) => Ok(()),
             (KeeperOutput::Lines, Some(text)) if is_warning => {
                 eprintln!("dayfly: {text}");
@@ -67,7 +76,7 @@ impl KeeperReporter {
     pub fn show(&mut self, now: Duration, status: &KeeperStatus, is_last: bool) -> io::Result<()> {
         self.next = now + self.every;
         match &self.output {
-            KeeperOutput::Json => write(&status.to_json().to_string()),
+            KeeperOutput::Json(sink) => sink(&status.to_json()),
             KeeperOutput::Lines => write(&status.to_lines()),
             KeeperOutput::Table(bar) if is_last => {
                 bar.finish_and_clear();

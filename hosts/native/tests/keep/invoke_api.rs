@@ -11,6 +11,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use axum::routing::post;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
 use crate::keep::server::LoopbackServer;
 
@@ -43,6 +44,8 @@ pub struct InvokeApiState {
     pub retry_after: Option<u64>,
     /// If set, every invocation is rejected with this HTTP status and AWS error type.
     pub reject_with: Option<(u16, &'static str)>,
+    /// While this is true, no invocation gets its response.
+    pub holds_responses: watch::Sender<bool>,
     pub invocations: Vec<RecordedInvocation>,
     /// The time at which each busy execution environment becomes free.
     busy: Vec<Instant>,
@@ -62,6 +65,7 @@ impl InvokeApi {
             concurrency: 100,
             retry_after: None,
             reject_with: None,
+            holds_responses: watch::Sender::new(false),
             invocations: Vec::new(),
             busy: Vec::new(),
             replicas_started: 0,
@@ -98,6 +102,8 @@ async fn invoke(
         decide(&mut state, &name, headers, &body)
     };
     tokio::time::sleep(pause).await;
+    let mut is_held = state.lock().expect("the lock is not poisoned").holds_responses.subscribe();
+    is_held.wait_for(|is_held| !is_held).await.expect("the state holds the sender");
     response
 }
 

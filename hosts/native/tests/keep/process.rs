@@ -10,6 +10,8 @@ use serde_json::Value;
 
 /// Timeout for expected events, generous enough for a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(90);
+/// An awake period in seconds that outlasts any test, so that no replica is replaced.
+pub const LONG_PERIOD: &str = "840";
 
 /// A running `dayfly keep` process, which is killed on drop.
 pub struct KeeperProcess {

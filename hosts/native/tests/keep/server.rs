@@ -7,8 +7,8 @@ use tokio::runtime::Runtime;
 
 pub struct LoopbackServer {
     address: SocketAddr,
-    /// The runtime that serves the connections. `None` only while the server is being dropped.
-    runtime: Option<Runtime>,
+    /// The runtime that serves the connections. Dropping it waits until the port is closed.
+    _runtime: Runtime,
 }
 
 impl LoopbackServer {
@@ -28,18 +28,10 @@ impl LoopbackServer {
                 tokio::spawn(service(stream));
             }
         });
-        Self { address, runtime: Some(runtime) }
+        Self { address, _runtime: runtime }
     }
 
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
-    }
-}
-
-impl Drop for LoopbackServer {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
     }
 }

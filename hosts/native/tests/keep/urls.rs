@@ -15,7 +15,7 @@ use axum::extract::{RawQuery, State};
 use axum::routing::get;
 use serde_json::{Value, json};
 
-use crate::keep::process::{KeeperProcess, TIMEOUT, program};
+use crate::keep::process::{KeeperProcess, LONG_PERIOD, TIMEOUT, program};
 use crate::keep::server::LoopbackServer;
 
 /// A running `dayfly up` process, which is killed on drop.
@@ -77,7 +77,9 @@ impl Drop for KeepTargetProcess {
 #[test]
 fn keeper_preserves_data_across_replica_deaths() {
     // Replicas freeze after a second and are killed within a minute. There are enough of them, and
-    // they live long enough, that some survive until a new replica has bootstrapped.
+    // they live long enough, that some survive until a new replica has bootstrapped. With this
+    // seed the initial ones die within 25 s. That leaves room for pauses of the process, after each
+    // of which `dayfly up` extends all lifetimes.
     let up = KeepTargetProcess::start(&[
         "--replicas",
         "6",
@@ -88,6 +90,8 @@ fn keeper_preserves_data_across_replica_deaths() {
         "20",
         "--mean-life",
         "20",
+        "--seed",
+        "3",
     ]);
     up.json("POST", "/v1/data/pncounter/visits", r#"{"increment":7}"#);
     // Hard-code the initial replicas' names, since `/v1/members` may not list all of them yet.
@@ -169,23 +173,19 @@ fn standing_replicas_accept_wake_requests() {
     assert_eq!(names.len(), 2);
 }
 
-/// Mock handler for `/v1/linger`. Streams four status lines per second, of which only the first has
-/// `complete: false`. The first request ends five seconds early.
+/// Mock handler for `/v1/linger`. Streams two status lines, of which the first has
+/// `complete: false`. The first stream then ends early, and the others stay open.
 async fn linger(State(request_count): State<Arc<AtomicU64>>, RawQuery(query): RawQuery) -> axum::body::Body {
-    let query = query.expect("a query");
-    let seconds: u64 = query.strip_prefix("seconds=").expect("the seconds").parse().expect("a number");
+    assert_eq!(query, Some(format!("seconds={LONG_PERIOD}")));
     let request = request_count.fetch_add(1, Ordering::SeqCst);
-    let (sender, receiver) = tokio::sync::mpsc::channel::<String>(4);
-    tokio::spawn(async move {
-        for line in 0..4 * (seconds - if request == 0 { 5 } else { 0 }) {
-            let status = json!({ "name": format!("spin-{request}"), "complete": line > 0, "root": "00ff" });
-            // Sending fails once the `dayfly keep` client has disconnected, so stop streaming.
-            if sender.send(format!("{status}\n")).await.is_err() {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(250)).await;
-        }
-    });
+    let (sender, receiver) = tokio::sync::mpsc::channel::<String>(2);
+    for complete in [false, true] {
+        let status = json!({ "name": format!("spin-{request}"), "complete": complete, "root": "00ff" });
+        sender.try_send(format!("{status}\n")).expect("the channel has room");
+    }
+    if request > 0 {
+        tokio::spawn(async move { sender.closed().await });
+    }
     axum::body::Body::new(LineStreamBody(receiver))
 }
 
@@ -209,14 +209,12 @@ fn keeper_falls_back_to_linger_request() {
     let request_count = Arc::new(AtomicU64::new(0));
     let server =
         LoopbackServer::start(Router::new().route("/v1/linger", get(linger)).with_state(Arc::clone(&request_count)));
-    let mut keeper = KeeperProcess::start(&[&format!("{}=1", server.url()), "--seconds", "8"], &[]);
+    let mut keeper = KeeperProcess::start(&[&format!("{}=1", server.url()), "--seconds", LONG_PERIOD], &[]);
     let first = keeper.wait_for_event("it lingers", |event| event["event"] == "woken");
     assert_eq!((&first["replica"], &first["complete"]), (&json!("spin-0"), &json!(true)));
     keeper.wait_for_event("it ends early", |event| event["event"] == "nobody_holds");
-    keeper.wait_for_event("the second is woken at once", |event| event["event"] == "held");
-    keeper.wait_for_event("the second hands over to the third", |event| {
-        event["replica"] == "spin-2" && event["handed_on"] == true
-    });
+    keeper.wait_for_event("the second is woken", |event| event["replica"] == "spin-1");
+    keeper.wait_for_event("it holds the data", |event| event["event"] == "held");
     assert_eq!(keeper.events_named("failed"), Vec::<&Value>::new());
     keeper.signal("INT");
     assert_eq!(keeper.wait_for_exit().0.code(), Some(0));
@@ -234,5 +232,13 @@ fn foreign_and_unreachable_servers_are_distinguished() {
     let output = program(&[&format!("{closed_url}=1"), "--for", "1"]).output().expect("the program runs");
     assert_eq!(output.status.code(), Some(3), "{output:?}");
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(errors.contains("retrying in") && errors.contains("no response from"), "{errors}");
+    assert!(errors.contains("no response from"), "{errors}");
+
+    // Without `--for`, the keeper cannot begin its shutdown before the first request has failed.
+    let mut command = program(&[&format!("{closed_url}=1")]);
+    let mut keeper = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("the program runs");
+    let warning = BufReader::new(keeper.stderr.take().expect("it is piped")).lines().next();
+    keeper.kill().and_then(|()| keeper.wait()).expect("the test owns it");
+    let warning = warning.expect("it warns").expect("UTF-8");
+    assert!(warning.contains("retrying in"), "{warning}");
 }
