@@ -10,6 +10,7 @@ use dayfly_engine::{
     Attachment, Broker, BrokerError, Bus, BusConfig, Cause, Confirm, Ended, Faults, InvokeError, Lease, Limits, Link,
     LinkEvent, LogReader, MemoryStore, Phase, Replica, ReplicaOptions, Runtime, StartError, SystemWorld,
 };
+use dayfly_test_support::poll::eventually;
 
 use crate::guest;
 
@@ -236,21 +237,17 @@ async fn replica_reports_complete_until_frozen() {
     let cluster = BusCluster::new();
     let a = cluster.start_on(Arc::new(NoConfirmBroker(cluster.bus.clone())), "a").await.expect("it starts");
     a.watch().wait_for(|report| report.complete).await.expect("the first replica becomes complete");
-    let freezing = tokio::spawn({
-        let a = a.clone();
-        async move { a.suspend_within(Duration::from_millis(300)).await }
-    });
+    let (began, mut reports) = (Instant::now(), a.watch());
+    let first_change = async {
+        let changed = reports.wait_for(|report| !report.complete || !matches!(report.phase, Phase::Awake { .. }));
+        changed.await.expect("the replica is running").phase.clone()
+    };
+    let (has_frozen, phase) = tokio::join!(a.suspend_within(Duration::from_millis(300)), first_change);
+    assert!(has_frozen);
+    assert_eq!(phase, Phase::Frozen, "the host relies on `complete` to protect the last complete replica");
     // The broker sends no confirms, so suspending takes the full timeout. That leaves time to
-    // sample the status report meanwhile.
-    let mut samples = 0;
-    while let report = a.report()
-        && matches!(report.phase, Phase::Awake { .. })
-    {
-        assert!(report.complete, "the host relies on this flag to protect the last complete replica");
-        samples += 1;
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    assert!(freezing.await.expect("it does not panic") && samples > 10, "{samples} samples");
+    // observe the reports meanwhile.
+    assert!(began.elapsed() >= Duration::from_millis(300), "{:?}", began.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -264,9 +261,10 @@ async fn frozen_replica_catches_up_on_wake() {
     for _ in 0..5 {
         assert_eq!(increment(&a).await.status, 200);
     }
+    // Give the replica time to wake by mistake.
     tokio::time::sleep(Duration::from_millis(200)).await;
-    let waiting = cluster.bus.inbox_load("b").expect("its inbox is there").0;
-    assert!(waiting >= 5, "{waiting} messages wait");
+    let waiting = || cluster.bus.inbox_load("b").expect("its inbox is there").0;
+    eventually("the writes wait in the inbox", async || waiting() >= 5).await;
     assert_eq!(b.report().phase, Phase::Frozen);
     // The first response after waking already includes the writes that were queued in the inbox.
     let response = call(&b, "GET", VISITS, "").await;
@@ -280,26 +278,36 @@ async fn invoked_replica_freezes_at_deadline_or_when_idle() {
     let cluster = BusCluster::invoked(1_000, None);
     let a = cluster.start("a").await;
     phase(&a, |phase| *phase == Phase::Frozen).await;
-    let began = Instant::now();
+    let (began, wakes) = (Instant::now(), a.report().wakes);
     assert_eq!(increment(&a).await.status, 200);
-    let Phase::Awake { until_ms } = phase(&a, |phase| matches!(phase, Phase::Awake { .. })).await else {
-        unreachable!("the predicate matched this phase")
-    };
-    // `peek` does not keep the replica awake for longer.
-    assert_eq!(a.peek(request("GET", VISITS, "")).await.expect("it is awake").status, 200);
-    phase(&a, |phase| *phase == Phase::Frozen).await;
-    assert!(system_now_ms() <= until_ms, "the replica freezes within its announced awake period");
+    // The driver's tests check in virtual time that this happens within the announced period.
+    eventually("it freezes again", async || a.report().wakes > wakes && a.report().phase == Phase::Frozen).await;
     assert!(began.elapsed() >= Duration::from_millis(900), "{:?}", began.elapsed());
     assert_eq!(a.peek(request("GET", VISITS, "")).await, None);
     assert_eq!(a.report().phase, Phase::Frozen);
 
     let cluster = BusCluster::invoked(60_000, Some(100));
     let a = cluster.start("a").await;
-    assert_eq!(increment(&a).await.status, 200);
     phase(&a, |phase| *phase == Phase::Frozen).await;
-    assert_eq!(a.report().wakes, 1);
+    let wakes = a.report().wakes;
+    assert_eq!(increment(&a).await.status, 200);
+    eventually("it is idle", async || a.report().wakes > wakes && a.report().phase == Phase::Frozen).await;
+    assert_eq!(a.report().wakes, wakes + 1);
     assert!(a.wake(system_now_ms() + 5_000).await);
-    assert_eq!(a.report().wakes, 2);
+    assert_eq!(a.report().wakes, wakes + 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn peek_does_not_extend_the_awake_period() {
+    let cluster = BusCluster::invoked(600_000, None);
+    let a = cluster.start("a").await;
+    assert_eq!(increment(&a).await.status, 200);
+    let awake = phase(&a, |phase| matches!(phase, Phase::Awake { .. })).await;
+    // Let the clock advance, so that a renewed period would end later.
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    assert_eq!(a.peek(request("GET", VISITS, "")).await.expect("it is awake").status, 200);
+    assert!(a.quiet(TIMEOUT).await);
+    assert_eq!(a.report().phase, awake);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -395,7 +403,7 @@ async fn checkpoint_is_loaded_at_start_and_after_long_freeze() {
     assert_eq!(increment(&a).await.status, 200);
     phase(&a, |phase| *phase == Phase::Frozen).await;
     tokio::time::sleep(Duration::from_millis(1_500)).await;
-    assert_eq!(cluster.bus.inbox_load("a"), None);
+    eventually("the inbox expires", async || cluster.bus.inbox_load("a").is_none()).await;
     // The replica was frozen for longer than the cluster waits for an absent replica. This request
     // therefore makes it discard its state, reload its checkpoint and recreate its inbox.
     let response = call(&a, "GET", VISITS, "").await;

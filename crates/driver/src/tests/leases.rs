@@ -85,6 +85,17 @@ fn parked_request_or_webhook_keeps_replica_awake() {
 }
 
 #[test]
+fn invoked_replica_freezes_within_its_announced_period() {
+    let mut rig = Rig::started(Lease::Invoked { awake_ms: 1_000, quiet_ms: None });
+    rig.driver.wake(None, rig.now());
+    rig.link();
+    assert_eq!(rig.driver.awake_until_ms(), Some(EPOCH_MS + 1_000));
+    assert!(rig.advance(949).is_empty());
+    assert_eq!(rig.advance(1)[0], "suspend");
+    assert!(rig.driver.is_frozen());
+}
+
+#[test]
 fn end_of_awake_period_drops_parked_requests() {
     let first = Grant { until_ms: EPOCH_MS + 500, quiet_ms: None };
     let mut granted = Rig::started(Lease::Granted { first, margin_ms: 100 });

@@ -92,8 +92,8 @@ async fn unused_inbox_expires_after_retention() {
     // An inbox with a consumer is not deleted, even after twice the expiry time for unused inboxes.
     sleep(Duration::from_millis(2_000)).await;
     assert_eq!(a.publish(one("b"), b"here").await, Verdict::Confirmed);
-    b.link.detach().await;
     let began = Instant::now();
+    b.link.detach().await;
     while a.publish(one("b"), b"?").await != Verdict::Unroutable {
         assert!(began.elapsed() < TIMEOUT, "the inbox did not expire");
         sleep(Duration::from_millis(100)).await;

@@ -85,6 +85,8 @@ pub struct MockClusterState {
     pub max_operations: Option<usize>,
     /// Delay before each `POST` is handled, except for validation-only batches.
     pub delay: Duration,
+    /// The number of a batch, counted from 1, that is not handled until this is cleared.
+    pub held_batch: Option<usize>,
     /// If set, responses carry `dayfly-complete: false`, as from a bootstrapping replica.
     pub incomplete: bool,
     writes: u64,
@@ -150,6 +152,12 @@ impl MockCluster {
         let is_real_batch = |request: &&MockRequest| request.line == "POST /v1/batch" && !is_check(&request.body);
         self.state().requests.iter().filter(is_real_batch).cloned().collect()
     }
+
+    /// Returns whether the batch that [`MockClusterState::held_batch`] names has arrived.
+    pub fn is_holding_a_batch(&self) -> bool {
+        let held_batch = self.state().held_batch;
+        held_batch.is_some_and(|number| self.batches().len() >= number)
+    }
 }
 
 /// Returns whether `body` is a validation-only batch. The loader ends these with an invalid `null`
@@ -178,6 +186,9 @@ async fn handle_request(State(cluster): State<MockCluster>, request: Request) ->
     };
     if parts.method == "POST" && !is_check(&body) {
         tokio::time::sleep(delay).await;
+        while cluster.is_holding_a_batch() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
     }
     let reject = |status, code, message: &str| Err((status, code, message.to_owned()));
     const LOST: &str = "the replica ended while it answered: a write may or may not have been applied";

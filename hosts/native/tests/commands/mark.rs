@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use dayfly_test_support::poll::wait_for;
 use serde_json::{Value, json};
 
 use crate::commands::binary::{CommandOutcome, TemporaryFile, program, run, run_with_input, signal, wait_for_exit};
@@ -109,14 +110,15 @@ fn settle_time_does_not_count_against_retry_time() {
 /// Loads 30 increments, and calls `act` after the second batch has arrived but before the mock
 /// cluster responds to it.
 fn load_and_act(cluster: &MockCluster, extra_args: &[&str], act: impl FnOnce()) -> CommandOutcome {
-    cluster.state().delay = Duration::from_millis(200);
+    cluster.state().held_batch = Some(2);
     std::thread::scope(|scope| {
         let running = scope.spawn(|| load(cluster, &increments(30), extra_args));
-        while cluster.batches().len() < 2 {
+        while !cluster.is_holding_a_batch() {
             assert!(!running.is_finished(), "it ended before the second batch");
             std::thread::sleep(Duration::from_millis(1));
         }
         act();
+        cluster.state().held_batch = None;
         running.join().expect("it ends")
     })
 }
@@ -194,13 +196,14 @@ fn sigint_does_not_wait_for_mark() {
     cluster.fail([MockFault::None, MockFault::LostBefore]);
     let file = TemporaryFile::with("interrupted-mark", &increments(30));
     let args = ["load", file.path(), "--batch", "10", "--mark", "m", "--settle", "1", "--json"];
+    cluster.state().held_batch = Some(2);
     let child = program(&cluster.url(), &args).spawn().expect("the program can be started");
-    let begun = Instant::now();
-    while cluster.batches().len() < 2 {
-        assert!(begun.elapsed() < Duration::from_secs(60), "no batch came");
-        std::thread::sleep(Duration::from_millis(1));
-    }
-    std::thread::sleep(Duration::from_millis(100));
+    wait_for(|| cluster.is_holding_a_batch(), || "the second batch did not arrive".to_owned());
+    // Without its mark, the loader cannot resolve the lost batch before the signal arrives.
+    cluster.fail_reads([MockFault::NoReplicaAwake; 1000]);
+    let reads = cluster.reads().len();
+    cluster.state().held_batch = None;
+    wait_for(|| cluster.reads().len() > reads, || "the mark was not read".to_owned());
     signal(child.id(), "INT");
     let output = wait_for_exit(child);
     output.assert_exit(
@@ -208,6 +211,7 @@ fn sigint_does_not_wait_for_mark() {
         &["lines 11 to 20 may or may not have been applied (all or nothing)", "resume with the same --mark"],
     );
     assert_eq!(output.json()["in_doubt"], json!([[11, 20]]));
+    cluster.state().read_faults.clear();
     run(&cluster.url(), &args).assert_exit(0, &["lines up to 10 are done"]);
     assert_eq!(counter_and_mark(&cluster), expected_state(30, 30));
 }

@@ -202,7 +202,7 @@ fn data_outlives_ephemeral_replicas() {
     let (mut written, mut in_doubt) = (0, Vec::new());
     let began = Instant::now();
     let mut last = Value::Null;
-    while began.elapsed() < Duration::from_secs(25) {
+    while began.elapsed() < TIMEOUT {
         let mark = format!("mark-{}", written + in_doubt.len());
         let batch = json!([
             { "type": "gcounter", "key": "visits", "increment": 1 },
@@ -218,7 +218,8 @@ fn data_outlives_ephemeral_replicas() {
         thread::sleep(Duration::from_millis(20));
         last = cluster.last_line();
         let initial_alive = living_initial_replicas(&cluster).len();
-        if last["killed"].as_u64() > Some(0) && last["reclaimed"].as_u64() > Some(0) && initial_alive == 0 {
+        let has_both_ends = last["killed"].as_u64() > Some(0) && last["reclaimed"].as_u64() > Some(0);
+        if has_both_ends && initial_alive == 0 && written > 100 {
             break;
         }
     }

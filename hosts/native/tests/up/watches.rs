@@ -218,6 +218,10 @@ fn a_stream_outlives_its_replicas() {
     let mut events = SseEventStream::follow(&cluster, "/v1/data/orset/seen", None);
     let watcher = thread::spawn(move || events.until(|data| data["value"].as_array().map(Vec::len) == Some(60)).1);
     for number in 0..60 {
+        if number == 59 {
+            // The stream must still deliver after several replicas have died.
+            cluster.wait_for_line(|line| line["killed"].as_u64() > Some(5));
+        }
         let began = Instant::now();
         // A failed add may have been applied before its replica was killed, but adds are idempotent
         // and safe to retry.
@@ -229,7 +233,6 @@ fn a_stream_outlives_its_replicas() {
     let data = watcher.join().expect("it sees them all");
     let seen: BTreeSet<u64> = data["value"].as_array().into_iter().flatten().filter_map(Value::as_u64).collect();
     assert_eq!(seen, (0..60).collect());
-    assert!(cluster.wait_for_line(|line| line["killed"].as_u64() > Some(0))["killed"].as_u64() > Some(5));
 }
 
 #[test]
