@@ -19,8 +19,21 @@ jobs:
       - uses: ./.github/actions/setup
       - run: .ci/run --all
   seeds:
+    name: seeds (${{ matrix.name }})
     runs-on: ubuntu-latest
     timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { name: features, filters: "features::" }
+          - { name: durability, filters: "durability::" }
+          - { name: bucket, filters: "bucket::" }
+          # Also selects folding::random:: and programs::random::.
+          - { name: random, filters: "random::" }
+          # A new simulation needs no entry, because this one runs all remaining tests.
+          - name: others
+            filters: "--skip features:: --skip durability:: --skip bucket:: --skip random::"
     container:
       image: rust:1.95-bookworm
       options: --init
@@ -28,13 +41,41 @@ jobs:
       - uses: actions/checkout@v4
       - run: >
           DAYFLY_FIRST_SEED=$((1000000 + GITHUB_RUN_NUMBER * 10000)) DAYFLY_SEEDS=10000
-          cargo test -p dayfly-simulation features:: -- --nocapture
-      - run: PROPTEST_RNG_SEED="$GITHUB_RUN_ID" PROPTEST_CASES=5000 cargo test -p dayfly-core -p dayfly-common
+          cargo test -p dayfly-simulation --test integration -- --nocapture ${{ matrix.filters }}
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: histories
-          path: target/tmp/features
+          name: histories-${{ matrix.name }}
+          path: |
+            target/tmp/features
+            target/tmp/bucket
+          if-no-files-found: ignore
+  upgrade-seeds:
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    container:
+      image: rust:1.95-bookworm
+      options: --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: ./.github/actions/setup
+      - run: DAYFLY_FIRST_SEED=$((1000000 + GITHUB_RUN_NUMBER * 10000)) DAYFLY_SEEDS=2000 cargo xtask upgrade
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: histories-upgrade
+          path: target/tmp/features-upgraded
+  properties:
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    container:
+      image: rust:1.95-bookworm
+      options: --init
+    steps:
+      - uses: actions/checkout@v4
+      - run: PROPTEST_RNG_SEED="$GITHUB_RUN_ID" PROPTEST_CASES=5000 cargo test -p dayfly-core -p dayfly-common
   soak:
     runs-on: ubuntu-latest
     timeout-minutes: 120
