@@ -41,7 +41,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: >
           DAYFLY_FIRST_SEED=$((1000000 + GITHUB_RUN_NUMBER * 10000)) DAYFLY_SEEDS=10000
-          cargo test -p dayfly-simulation --test integration -- --nocapture ${{ matrix.filters }}
+          cargo test -p dayfly-simulation -- --nocapture ${{ matrix.filters }}
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
