@@ -27,6 +27,9 @@ const SIGXCPU: i32 = 24;
 /// The real time after which the run fails.
 const LIMIT: Duration = Duration::from_secs(7_200);
 
+/// Parts of the names of tests that fail whenever a seed takes another course, even a correct one.
+const NOT_DETECTING: [&str; 2] = ["known_fault_", "workload_reaches_every_situation"];
+
 const DIRECTORY: &str = "tests/mutations";
 const CORE: &str = "component/core/src";
 
@@ -235,6 +238,7 @@ fn run(program: &Path, filter: Option<&str>, directory: &Path) -> Result<Mutatio
     let mut test = Command::new("sh");
     test.args(["-c", &format!(r#"ulimit -c 0 && ulimit -S -t {CPU_SECONDS_MAX} && exec "$0" "$@""#)]).arg(program);
     test.args(filter).current_dir(directory).env("CARGO_MANIFEST_DIR", directory).env("DAYFLY_SEEDS", SEEDS);
+    test.args(NOT_DETECTING.iter().flat_map(|name| ["--skip", name]));
     test.env_remove("RUST_BACKTRACE").env_remove("DAYFLY_BLESS");
     test.stdout(fs::File::create(&log)?).stderr(Stdio::null());
     let failed = || failed_tests(&fs::read_to_string(&log).unwrap_or_default());
