@@ -1,4 +1,5 @@
-import type { Dayfly, Freshness } from "./index.js";
+import type { Dayfly } from "./index.js";
+import type { SessionOptions } from "./sessions.js";
 
 /**
  * Returns a store for express-session, in which no request can undo a logout. The first argument is
@@ -10,22 +11,11 @@ export function sessionStore<Store>(
   options?: SessionStoreOptions,
 ): Store & Required<Store>;
 
-export interface SessionStoreOptions {
-  /** The start of the sessions' key names. Default: "session/". */
-  prefix?: string;
+export interface SessionStoreOptions extends SessionOptions {
   /** How long an idle session lasts if its cookie has no `maxAge`. Default: one day. */
   ttlMs?: number;
-  /** How long to wait for an unknown session after a read that was not fresh. Default: 250. */
+  /** @deprecated Has no effect, because a fresh read decides whether a session exists. */
   waitMs?: number;
-  /** The deadline of each request to the database. Default: the client's if set, or else 1800. */
-  deadlineMs?: number;
-  /**
-   * What a login, change or logout does while the broker is away. With "accept", the default, it
-   * takes effect at one replica, and at the others after the outage. With "fail", it fails.
-   */
-  outage?: "accept" | "fail";
-  /** Whether loading a session waits for changes made at other servers. Default: "best-effort". */
-  fresh?: Freshness;
 }
 
 /** Returns a store for express-rate-limit. A client's window starts with its first request. */

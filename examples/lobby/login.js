@@ -41,12 +41,11 @@ export async function loginRoutes({ issuer, clientId, origin }) {
 }
 
 /**
- * Uses a new session id, to prevent session fixation. Saves at once, because a browser follows a
- * redirect before express-session's automatic save has finished.
+ * Uses a new session id, to prevent session fixation.
  * @param {import("express").Request} request
  * @param {object} data
  */
 async function startSession(request, data) {
   await promisify((done) => request.session.regenerate(done))();
-  await promisify((done) => Object.assign(request.session, data).save(done))();
+  Object.assign(request.session, data);
 }

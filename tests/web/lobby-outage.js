@@ -38,10 +38,13 @@ async function lock(t, control) {
   await once(holder.stdout, "data");
 }
 
-/** Stores the session that a login would, and returns its cookie. */
+/** Stores the session that a login would, also during the outage, and returns its cookie. */
 async function logIn(db, name) {
   const cookie = { originalMaxAge: 1_800_000, expires: new Date(Date.now() + 1_800_000) };
-  await sessionStore({ Store: class {} }, db).set(name, { cookie, user: { name, expiresAt: Date.now() + 1_800_000 } });
+  await sessionStore({ Store: class {} }, db, { outage: "accept" }).set(name, {
+    cookie,
+    user: { name, expiresAt: Date.now() + 1_800_000 },
+  });
   const signature = createHmac("sha256", SECRET).update(name).digest("base64").replace(/=+$/, "");
   return `connect.sid=${encodeURIComponent(`s:${name}.${signature}`)}`;
 }

@@ -2,8 +2,9 @@
 
 import { keyFor } from "./bounds.js";
 import { checkOptions, checkStore } from "./error.js";
+import { clearCookieAtLogout, saveBeforeResponse } from "./express-responses.js";
+import { ExpressSessions } from "./express-sessions.js";
 import { HoldingWindow } from "./held-hits.js";
-import { StoredSessions } from "./stored-sessions.js";
 import { bestEffort, urgent } from "./urgent.js";
 import { FixedWindow, total } from "./windows.js";
 
@@ -13,7 +14,7 @@ import { FixedWindow, total } from "./windows.js";
  */
 
 /**
- * @param {{Store: any, Session: any}} expressSession
+ * @param {{Store: any}} expressSession
  * @param {Dayfly} db
  * @param {import("../express.js").SessionStoreOptions} options
  */
@@ -21,23 +22,11 @@ export function sessionStore(expressSession, db, options = {}) {
   if (typeof expressSession?.Store !== "function") {
     throw new TypeError("the first argument must be the express-session module, as in sessionStore(session, db)");
   }
-  const sessions = new StoredSessions(db, options);
+  const sessions = new ExpressSessions(db, options);
   class DayflySessionStore extends expressSession.Store {
-    /** The id that a read could not find in an outage, while the callback of that read runs. */
-    #undecided;
     #generate;
 
-    get = (id, callback) => {
-      if (!callback) return report(sessions.get(id).then((session) => session ?? null));
-      return report(sessions.get(id), (error, session) => {
-        this.#undecided = !error && session === undefined ? id : undefined;
-        try {
-          callback(error, error ? session : (session ?? null));
-        } finally {
-          this.#undecided = undefined;
-        }
-      });
-    };
+    get = (id, callback) => report(sessions.get(id), callback);
     set = (id, session, callback) => report(sessions.set(id, session), callback);
     touch = (id, session, callback) => report(sessions.touch(id, session), callback);
     destroy = (id, callback) => report(sessions.destroy(id), callback);
@@ -52,18 +41,27 @@ export function sessionStore(expressSession, db, options = {}) {
 
     get generate() {
       return (request) => {
-        const id = request.session ? undefined : this.#undecided;
         this.#generate(request);
-        if (id === undefined) return;
-        // Keep the request's cookie, because another replica may have its session.
-        const { cookie } = request.session;
-        request.sessionID = id;
-        request.session = sessions.markDraft(new expressSession.Session(request, { cookie }));
+        sessions.track(request.sessionID, request.session, { isUnsaved: true, isLogin: true });
+        saveBeforeResponse(request, sessions);
       };
     }
 
+    /** Ending the former session is the first write of a login, so it fails early in an outage. */
+    regenerate(request, callback) {
+      report(sessions.destroy(request.sessionID, true), (error) => {
+        // Even then the id changes, because a caller may ignore the error and store the user.
+        this.generate(request);
+        if (error) sessions.reject(request.session);
+        callback?.(error);
+      });
+    }
+
     createSession(request, data) {
-      return sessions.adopt(request.sessionID, super.createSession(request, data), data);
+      const session = sessions.track(request.sessionID, super.createSession(request, data));
+      saveBeforeResponse(request, sessions);
+      clearCookieAtLogout(request);
+      return session;
     }
   }
   return new DayflySessionStore();

@@ -31,6 +31,8 @@ const SESSION_WAIT_SECONDS = 1;
 const POLL_SECONDS_MAX = 25;
 /** A watch calls its token callback again if the callback has not returned within this time. */
 const TOKEN_TIMEOUT_MS = 30_000;
+/** Starts the message with which a replica rejects a write that must fail in an outage. */
+const BROKER_AWAY = "the broker cannot be reached";
 const LOST = "earlier writes of this session appear to be lost, and the session no longer waits for them";
 
 /** Sends a call until it succeeds or its deadline has passed. Sets `call.inDoubt` as it goes. */
@@ -253,9 +255,10 @@ class Retries {
 
   /** Backs off after each round of the URLs. Returns whether there is time for another attempt. */
   async #pause() {
-    const [{ isUrgent, until }, { code }] = [this.#call, this.#error];
+    const [{ isUrgent, until, outage }, { code, message }] = [this.#call, this.#error];
     const rounds = this.#tries / this.#cluster.urls.length;
-    if (isUrgent && code === "busy" && rounds >= 1) return false;
+    const isOutage = outage === "fail" && code === "no_replica" && message.startsWith(BROKER_AWAY);
+    if (isUrgent && (code === "busy" || isOutage) && rounds >= 1) return false;
     const isWaiting = until && code === "not_yet";
     if (!isWaiting) this.#report(this.#error);
     const longestMs = Math.max(0, Math.min(this.#leftMs(), isUrgent ? URGENT_BACKOFF_MAX_MS : Infinity));

@@ -17,7 +17,7 @@ test("dayfly/express works from strict TypeScript, as an ES module and as Common
   const project = mkdtempSync(`${tmpdir()}/dayfly-express-`);
   t.after(() => rmSync(project, { recursive: true }));
   const modules = `${project}/node_modules`;
-  for (const name of ["package.json", "src", "index.d.ts", "express.d.ts"]) {
+  for (const name of ["package.json", "src", "index.d.ts", "express.d.ts", "sessions.d.ts"]) {
     cpSync(CLIENT + name, `${modules}/dayfly/${name}`, { recursive: true });
   }
   runNode(`${modules}/dayfly`, `${CLIENT}build.js`);

@@ -8,17 +8,7 @@ import express from "express";
 import { rateLimit } from "express-rate-limit";
 import session from "express-session";
 import { LONG_TIMEOUTS, twoNodes } from "./partition.js";
-import {
-  clusterName,
-  dayfly,
-  eventually,
-  makeToken,
-  serve,
-  setting,
-  TEST_TIMEOUT_MS,
-  TOKEN_KEYS,
-  up,
-} from "./servers.js";
+import { clusterName, dayfly, eventually, makeToken, serve, setting, TOKEN_KEYS, up } from "./servers.js";
 
 const HOUR_MS = 3_600_000;
 const RACES = 100;
@@ -40,7 +30,7 @@ async function site(t, /** @type {Dayfly} */ db, /** @type {import("dayfly/expre
   app.get("/me", (req, res) => res.send(req.session.user ?? "nobody"));
   app.get("/hold", (req, res) => held.emit(req.sessionID, req, res));
   app.get("/logout", (req, res, next) => req.session.destroy((error) => (error ? next(error) : res.send("done"))));
-  // Errors of a save or touch arrive here after the response has begun.
+  // Errors of a touch arrive here after the response has begun.
   const errors = [];
   app.use((error, _req, res, _next) => (errors.push(error), res.end()));
   const url = await serve(t, app);
@@ -99,7 +89,7 @@ test("express-session on two replicas", async (t) => {
   }
 
   await t.test("a request that outlives the record of the logout does not undo it", async (t) => {
-    const [a] = await sites(t, "outlived/", { waitMs: 0 });
+    const [a] = await sites(t, "outlived/");
     const user = await a.login();
     const request = await a.hold(user);
     await a.logout(user);
@@ -115,17 +105,6 @@ test("express-session on two replicas", async (t) => {
     await apart(async () => b.store.destroy((user = await a.login()).id));
     await a.store.set(user.id, { cookie: {}, user: "anna" });
     assert.deepEqual([await a.me(user), await b.me(user)], ["nobody", "nobody"]);
-  });
-
-  await t.test("a request waits for a login that has not replicated yet", async (t) => {
-    const [a, b] = await sites(t, "waits/", { waitMs: TEST_TIMEOUT_MS });
-    const reads = t.mock.method(clients[1], "read").mock;
-    let name;
-    await apart(async () => {
-      name = b.me(await a.login());
-      await eventually(() => assert(reads.callCount() > 1));
-    });
-    assert.equal(await name, "anna");
   });
 
   await t.test("a touch extends the session and keeps a concurrent change", async (t) => {

@@ -42,9 +42,14 @@ test("the option fresh at a server that ignores it", async (t) => {
 
   await t.test("is best-effort in the session store, unless it is turned off", async () => {
     sent.length = 0;
-    for (const fresh of [undefined, false]) await sessionStore(session, plain, { fresh, waitMs: 0 }).get("a");
     // Only a fresh read can show that an unknown session does not exist.
-    assert.deepEqual(sent, ["best-effort", undefined, "best-effort"]);
+    for (const fresh of [undefined, false]) {
+      await assert.rejects(
+        sessionStore(session, plain, { fresh, waitMs: 0 }).get("a"),
+        /drops the header dayfly-fresh/,
+      );
+    }
+    assert.deepEqual(sent, ["best-effort", "best-effort", undefined, "best-effort"]);
   });
 });
 

@@ -36,12 +36,12 @@ test("while the broker is away", async (t) => {
     await assert.rejects(db.gcounter("n").increment(1, { confirm: "never" }), TypeError);
   });
 
-  await t.test("logins and logouts succeed, or fail if the store says so", async () => {
+  await t.test("logouts succeed and logins fail, unless the store says otherwise", async () => {
     const strict = sessionStore(session, new Dayfly(url), { outage: "fail" });
-    await assert.rejects(strict.set("rejected", login("ben")), { name: "DayflyError" });
+    await assert.rejects(store.set("rejected", login("ben")), { code: "no_replica" });
     await assert.rejects(strict.destroy("before"), { name: "DayflyError" });
     await store.touch("before", await store.get("before"));
-    await store.set("during", login("cleo"));
+    await sessionStore(session, db, { outage: "accept" }).set("during", login("cleo"));
     await store.destroy("before");
     assert.deepEqual(Object.keys(await store.all()), ["during"]);
   });

@@ -37,7 +37,7 @@ export const CACHED = [
 export const COMPRESSED = { namespace: "large", key: "page", value: "<li>Zoë</li>".repeat(10_000) };
 
 /**
- * Serves an application with the pages `/login/USER`, `/visit`, `/note`, `/logout` and
+ * Serves an application with the pages `/login/USER`, `/visit`, `/logout` and
  * `/limited/ID`. Returns its session store, and a function that requests a page.
  */
 export async function expressSite(t, db) {
@@ -55,9 +55,6 @@ export async function expressSite(t, db) {
   });
   app.get("/visit", (req, res) => {
     res.json(req.session.user ? { user: req.session.user, visits: ++req.session.visits } : {});
-  });
-  app.get("/note", (req, res) => {
-    res.json({ previous: req.session.note, note: (req.session.note = req.query.text) });
   });
   app.get("/logout", (req, res, next) => req.session.destroy((error) => (error ? next(error) : res.json({}))));
   const url = await serve(t, app);

@@ -44,10 +44,8 @@ for (const release of RELEASES) {
     const site = await expressSite(t, db);
 
     if (manifest.express.with_draft) {
-      await t.test("a draft is merged into its session", async () => {
+      await t.test("a session with a draft stays valid without it", async () => {
         const { cookie } = manifest.express.with_draft;
-        assert.deepEqual((await site.get("/note?text=new", cookie)).data, { previous: "draft", note: "new" });
-        assert.deepEqual((await site.get("/note?text=last", cookie)).data, { previous: "new", note: "last" });
         assert.deepEqual((await site.get("/visit", cookie)).data, { user: "carl", visits: 1 });
         await site.get("/logout", cookie);
       });

@@ -44,7 +44,6 @@ async function writeFixture(t, directory) {
   const db = new Dayfly(url, LONG_TIMEOUTS);
   const site = await expressSite(t, db);
   const manifest = { written_at: Date.now(), express: await writeSessions(site) };
-  manifest.express.with_draft = await writeDraft(t, url, site);
   await writeHits(db, site);
   for (const namespace of NAMESPACES) {
     for (const { key, value, ttlMs } of CACHED) assert(await openCache(db, namespace).set(key, value, ttlMs));
@@ -67,23 +66,6 @@ async function writeSessions(site) {
     logged_in: { id: anna.data.id, cookie: anna.cookie },
     logged_out: { id: ben.data.id, cookie: ben.cookie },
   };
-}
-
-/**
- * Returns the cookie of a session to which a replica that lacked it has added a draft.
- * @param {{after(cleanup: () => unknown): void}} t
- * @param {string} url
- * @param {Awaited<ReturnType<typeof expressSite>>} site
- */
-async function writeDraft(t, url, site) {
-  const { cookie } = await site.get("/login/carl");
-  /** As in an outage, reads find no values and are not fresh. @type {typeof fetch} */
-  const fetchInOutage = async (target, request) =>
-    target.endsWith("/v1/read") ? Response.json({ values: JSON.parse(request.body) }) : fetch(target, request);
-  const isolated = await expressSite(t, new Dayfly(url, { ...LONG_TIMEOUTS, fetch: fetchInOutage }));
-  await isolated.get("/note?text=draft", cookie);
-  assert.equal((await new Dayfly(url, LONG_TIMEOUTS).page({ type: "mvregister" })).values.length, 1);
-  return { cookie };
 }
 
 async function writeHits(db, site) {

@@ -19,7 +19,6 @@ from dataclasses import dataclass
 from datetime import date
 from pathlib import Path
 from typing import Any, Literal, Protocol
-from unittest.mock import patch
 
 import flask
 from django.conf import settings
@@ -35,7 +34,6 @@ from openfeature.client import OpenFeatureClient
 from openfeature.evaluation_context import EvaluationContext
 
 from dayfly import Client
-from dayfly._logins import Logins, Lookup
 from dayfly.django_cache import DayflyCache
 from dayfly.flask import SessionInterface
 from dayfly.limits import DayflyStorage
@@ -110,8 +108,6 @@ def django_site(url: str) -> Iterator[Site]:
         elif request.path.startswith("/login/"):
             request.session.cycle_key()
             request.session.update({"user": request.path.removeprefix("/login/"), "visits": 0})
-        elif request.path == "/note":
-            request.session["note"] = "draft"
         elif "user" in request.session:
             request.session["visits"] += 1
         return JsonResponse(dict(request.session.items()))
@@ -160,8 +156,6 @@ def flask_site(url: str) -> Iterator[Site]:
             flask.session.clear()
         elif page.startswith("login/"):
             flask.session.update(user=page.removeprefix("login/"), visits=0, tagged=(1, b"2"))
-        elif page == "note":
-            flask.session["note"] = "draft"
         elif "user" in flask.session:
             # Plain JSON would not restore a tuple or bytes.
             assert flask.session["tagged"] == (1, b"2")
@@ -214,8 +208,7 @@ def write_fixture(directory: Path) -> None:
         manifest: dict[str, Any] = {"written_at": time.time_ns() // 1_000_000}
         for framework, open_site in SITES.items():
             with open_site(url) as site:
-                manifest[framework] = write_sessions(site) | {"with_draft": write_draft(site)}
-        assert [type for _, type in db.keys(prefix="")].count("mvregister") == len(SITES)
+                manifest[framework] = write_sessions(site)
         write_caches(url)
         manifest["has_django_cache"] = True
         write_hits(url, db)
@@ -232,14 +225,6 @@ def write_sessions(site: Site) -> dict[str, str]:
     site("/visit", logged_in)
     site("/logout", logged_out)
     return {"logged_in": logged_in, "logged_out": logged_out}
-
-
-def write_draft(site: Site) -> str:
-    """Returns the cookie of a session to which a replica that lacked it has added a draft."""
-    _, cookie = site("/login/carl")
-    with patch.object(Logins, "find", return_value=Lookup(text=None, is_undecided=True, drafts=[])):
-        site("/note", cookie)
-    return cookie
 
 
 def write_caches(url: str) -> None:

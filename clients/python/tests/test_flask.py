@@ -19,6 +19,7 @@ def browser(db: Client) -> FlaskClient:
     app = Flask(__name__)
     app.config["SESSION_COOKIE_SAMESITE"] = "Strict"
     app.session_interface = SessionInterface(db)
+    app.add_url_rule("/me", "me", lambda: flask.session.get("_user_id", ""))
     browser = app.test_client()
     with browser.session_transaction() as session:
         session.update(_user_id="anna", tagged=(1, b"2"))
@@ -77,7 +78,7 @@ def test_a_failed_read_does_not_log_the_user_out(browser: FlaskClient) -> None:
     before = sid(browser)
     with httpx.Client(transport=httpx.MockTransport(fail)) as http:
         browser.application.session_interface = SessionInterface(Client(http=http, deadline=0.05))
-        assert browser.get("/").status_code == 500
+        assert [browser.get(path).status_code for path in ("/me", "/unknown")] == [500, 404]
     assert (sid(browser), sent) == (before, {"best-effort"})
 
 

@@ -29,9 +29,9 @@ def test_sessions_work_in_an_outage_and_a_logout_wins_afterwards() -> None:
         connected.destroy("anna")
         assert isolated.update("anna", "later", 3600)
         assert isolated.load("anna") == "later"
-        isolated.create("ben", "new", 3600)
+        Logins(two, "s/", outage="accept").create("ben", "new", 3600)
         with pytest.raises(DayflyError):
-            Logins(hurried, "s/", outage="fail").create("cleo", "new", 3600)
+            Logins(hurried, "s/", outage="fail").destroy("ben")
         link.restore()
         wait_for(lambda: connected.load("ben") and one.lwwregister("s/anna").get() == "later")
         assert connected.load("anna") is None
@@ -54,7 +54,7 @@ def test_a_login_outlasts_the_default_deadline_at_a_replica_that_responds() -> N
     Logins(db, "s/").create("anna", "text", 3600)
     first, retry = (request.headers for request in writes)
     assert first["idempotency-key"] == retry["idempotency-key"]
-    assert "outage=accept" in retry["prefer"]
+    assert "outage=fail" in retry["prefer"]
 
 
 def test_the_first_session_after_a_restart_is_saved() -> None:
@@ -86,7 +86,7 @@ def test_a_replica_that_lacks_a_logout_does_not_serve_the_session(case: str) -> 
         }
         if has_token and not is_served[case]:
             return httpx.Response(503, json={"error": {"code": "not_yet", "message": "behind"}}, headers=headers)
-        return httpx.Response(200, json={"values": [{"value": not has_token}, {"value": "old"}, {}]}, headers=headers)
+        return httpx.Response(200, json={"values": [{"value": not has_token}, {"value": "old"}]}, headers=headers)
 
     urls = ["http://a.invalid", "http://b.invalid"] if case == "other URL" else ["http://a.invalid"]
     with httpx.Client(transport=httpx.MockTransport(respond)) as http:

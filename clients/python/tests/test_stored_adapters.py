@@ -124,14 +124,13 @@ def test_a_slow_flask_request_cannot_move_a_logged_out_session_to_a_new_id(store
 
 
 @pytest.mark.parametrize("directory", WITH_DRAFTS, ids=release_of)
-def test_a_draft_is_merged_into_its_session(directory: Path) -> None:
-    with imported(directory) as stored, connect(stored.url) as db:
+def test_a_session_with_a_draft_stays_valid_without_it(directory: Path) -> None:
+    with imported(directory) as stored:
         for framework, open_site in SITES.items():
             cookie = stored.manifest[framework]["with_draft"]
             with open_site(stored.url) as site:
                 for visits in (1, 2):
-                    assert site("/visit", cookie) == ({"user": "carl", "visits": visits, "note": "draft"}, cookie)
-        assert "mvregister" not in [type for _, type in db.keys(prefix="")]
+                    assert site("/visit", cookie) == ({"user": "carl", "visits": visits}, cookie)
 
 
 @pytest.mark.parametrize("directory", WITH_CACHE, ids=release_of)

@@ -45,14 +45,16 @@ describe("sessions", { concurrency: true }, () => {
     assert.ok(puts / 200 < 3);
   });
 
-  test("in an outage, a change succeeds unless `outage` is fail", async (t) => {
+  test("in an outage, a login fails, and a change succeeds unless `outage` is fail", async (t) => {
     const bucket = await MemoryBucket.start(t);
     const db = await bucket.server("a");
     const [accepting, failing] = [sessions(db), sessions(db, { outage: "fail" })];
     await accepting.set("id", { ...SESSION });
     bucket.intercept = never;
-    await accepting.set("id", await accepting.get("id"));
-    await assert.rejects(failing.set("id", await failing.get("id")), { code: "no_replica" });
+    const change = async (store, cart) => store.set("id", Object.assign(await store.get("id"), { cart }));
+    await change(accepting, "pears");
+    await assert.rejects(change(failing, "plums"), { code: "no_replica" });
+    await assert.rejects(accepting.set("new", { ...SESSION }), { code: "no_replica" });
   });
 });
 

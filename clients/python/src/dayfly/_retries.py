@@ -38,6 +38,8 @@ _SLOW_BROKER_SECONDS = 11
 _LAST_ATTEMPT_SECONDS = 0.5
 # An urgent request must notice within its deadline that a restart has finished.
 _URGENT_BACKOFF_SECONDS_MAX = 0.2
+# Starts the message with which a replica rejects a write that must fail in an outage.
+_BROKER_AWAY = "503 no_replica: the broker cannot be reached"
 _NOT_FRESH = 'this server is too old for fresh reads: upgrade it, or use fresh="best-effort"'
 _LOST = "earlier writes of this session appear to be lost, and the session no longer waits for them"
 
@@ -221,7 +223,8 @@ class Requester:
             elif (index, outcome.code) != (applied_at, "not_yet"):
                 index = cluster.leave(index)
             rounds, within_round = divmod(count, len(cluster.urls))
-            if request.is_urgent and outcome.code == "busy" and rounds:
+            is_outage = request.outage == "fail" and outcome.message.startswith(_BROKER_AWAY)
+            if request.is_urgent and (outcome.code == "busy" or is_outage) and rounds:
                 break
             longest = min(
                 max(end - time.monotonic(), 0), _URGENT_BACKOFF_SECONDS_MAX if request.is_urgent else math.inf

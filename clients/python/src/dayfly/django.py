@@ -32,23 +32,15 @@ class SessionStore(SessionBase):
 
     # The serialized data as it was last loaded or saved.
     _stored: bytes | None = None
-    # The cookie's key, if it is unknown here but another replica may have its session.
-    _undecided_key: str | None = None
+    # Whether this object has created the session. A login stores the user only after that.
+    _is_login = False
 
     def load(self) -> dict[str, Any]:
-        if not self.session_key:
-            return {}
-        found = _logins().find(self.session_key)
-        if found.is_undecided:
-            # The middleware would delete the cookie of an empty session without a key.
-            self._undecided_key = self.session_key
-        elif not found.texts:
+        text = _logins().load(self.session_key) if self.session_key else None
+        if text is None:
             self._session_key = None
             return {}
-        data = {name: value for text in found.texts for name, value in self.decode(text).items()}
-        if found.needs_merge:
-            seconds = self.get_expiry_age(expiry=data.get("_session_expiry"))
-            _logins().merge(self.session_key, found, self.encode(data), seconds)
+        data: dict[str, Any] = self.decode(text)
         self._stored = self.serializer().dumps(data)
         return data
 
@@ -61,7 +53,7 @@ class SessionStore(SessionBase):
         self.modified = True
 
     def save(self, must_create: bool = False) -> None:
-        if must_create and self.session_key and self.session_key != self._undecided_key:
+        if must_create and self.session_key:
             if _logins().validity(self.session_key) is not None:
                 raise CreateError
             return self._insert(self.session_key)
@@ -69,13 +61,10 @@ class SessionStore(SessionBase):
         data = dict(self.items())
         if self.session_key is None:
             return self.create()
-        # With SESSION_SAVE_EVERY_REQUEST, unchanged data must not overwrite a concurrent change.
+        # Unchanged data must not replace a newer change that this replica lacks.
         serialized = self.serializer().dumps(data)
-        text = self.encode(data) if self.modified or serialized != self._stored else None
-        if self.session_key == self._undecided_key:
-            if text is not None:
-                _logins().save_draft(self.session_key, text, self.get_expiry_age())
-        elif not _logins().update(self.session_key, text, self.get_expiry_age()):
+        text = self.encode(data) if serialized != self._stored else None
+        if not _logins().update(self.session_key, text, self.get_expiry_age(), self._is_login):
             raise UpdateError
         self._stored = serialized
 
@@ -90,7 +79,7 @@ class SessionStore(SessionBase):
     def _insert(self, key: str) -> None:
         data = self._get_session(no_load=True)  # type: ignore[attr-defined]
         _logins().create(key, self.encode(data), self.get_expiry_age())
-        self._session_key, self._stored = key, self.serializer().dumps(data)
+        self._session_key, self._stored, self._is_login = key, self.serializer().dumps(data), True
 
 
 def _logins() -> Logins:

@@ -2,12 +2,13 @@
 
 import secrets
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, NoReturn
 
 import flask
 from flask import Flask, Request, Response, sessions
 
 from ._client import Client
+from ._errors import Unavailable
 from ._logins import Logins, Outage
 from ._values import Fresh
 
@@ -22,8 +23,6 @@ class ServerSession(sessions.SecureCookieSession):
         self.sid, self.new = sid, sid is None
         self._loaded_user, self._needs_new_id = user, False
         self._loaded_text: str | None = None
-        # Whether the session is unknown here, but another replica may have it.
-        self._is_draft = False
 
     def clear(self) -> None:
         """Ends the session. Data that is added afterwards starts a new one."""
@@ -33,6 +32,18 @@ class ServerSession(sessions.SecureCookieSession):
     def regenerate(self) -> None:
         """Moves the data to a new id at the end of the request, and invalidates the old id."""
         self._needs_new_id = self.modified = True
+
+
+class _UnavailableSession(sessions.SessionMixin):
+    """A session that could not be loaded. It fails only the pages that use it."""
+
+    def __init__(self, error: Unavailable) -> None:
+        self._error = error
+
+    def _fail(self, *_: object) -> NoReturn:
+        raise self._error
+
+    __getitem__ = __setitem__ = __delitem__ = __iter__ = __len__ = regenerate = _fail
 
 
 class SessionInterface(sessions.SessionInterface):
@@ -50,25 +61,23 @@ class SessionInterface(sessions.SessionInterface):
         *,
         prefix: str = "flask-session/",
         fresh: Fresh = "best-effort",
-        outage: Outage = "accept",
+        outage: Outage = "existing",
         user_key: str | Iterable[str] = ("_user_id", "user_id", "username", "user"),
     ) -> None:
         self._logins = Logins(client, prefix, fresh, outage)
         self._user_keys = (user_key,) if isinstance(user_key, str) else tuple(user_key)
 
-    def open_session(self, app: Flask, request: Request) -> ServerSession:
+    def open_session(self, app: Flask, request: Request) -> sessions.SessionMixin:
         sid = request.cookies.get(self.get_cookie_name(app))
-        if not sid:
+        try:
+            text = self._logins.load(sid) if sid else None
+        except Unavailable as error:
+            return _UnavailableSession(error)
+        if text is None:
             return ServerSession()
-        found = self._logins.find(sid)
-        if not found.texts and not found.is_undecided:
-            return ServerSession()
-        data = {name: value for part in found.texts for name, value in self.serializer.loads(part).items()}
+        data = self.serializer.loads(text)
         session = ServerSession(data, sid, self._user(data))
-        session._is_draft = found.is_undecided
-        session._loaded_text = self.serializer.dumps(data) if found.drafts or found.text is None else found.text
-        if found.needs_merge:
-            self._logins.merge(sid, found, session._loaded_text, app.permanent_session_lifetime.total_seconds())
+        session._loaded_text = text
         return session
 
     def save_session(self, app: Flask, session: sessions.SessionMixin, response: Response) -> None:
@@ -77,43 +86,48 @@ class SessionInterface(sessions.SessionInterface):
             return
         if session.accessed:
             response.vary.add("Cookie")
-        is_same_user = self._user(session) == session._loaded_user
-        if session.sid and session._is_draft and not session._needs_new_id and is_same_user:
-            return self._store_draft(app, session.sid, session)
         is_ending = not session or session._needs_new_id
-        wants_new_id = is_ending or not is_same_user
-        if session.sid and wants_new_id and (not session or session._is_draft or _can_set_cookie()):
-            # A new id would carry the user past a logout that happened during this request.
-            if not is_ending and session._loaded_user and self._logins.validity(session.sid) is False:
-                return
-            self._logins.destroy(session.sid)
-            session.sid, session._is_draft = None, False
-        if not session:
-            if session.modified:
-                response.delete_cookie(**self._cookie(app))
-                response.vary.add("Cookie")
+        wants_new_id = is_ending or self._user(session) != session._loaded_user
+        former = session.sid if wants_new_id and (not session or _can_set_cookie()) else None
+        # A new id would carry the user past a logout that happened during this request.
+        if former and not is_ending and session._loaded_user and self._logins.validity(former) is False:
+            return
+        sid = self._replace(app, session, former) if former else self._store(app, session)
+        if not session and session.modified:
+            response.delete_cookie(**self._cookie(app))
+            response.vary.add("Cookie")
         # If another request has ended the session, the browser may have a newer cookie. Leave it.
-        elif (sid := self._store(app, session)) and self.should_set_cookie(app, session):
+        elif sid and self.should_set_cookie(app, session):
             response.set_cookie(value=sid, expires=self.get_expiration_time(app, session), **self._cookie(app))
             response.vary.add("Cookie")
 
-    def _store_draft(self, app: Flask, sid: str, session: ServerSession) -> None:
-        if (text := self.serializer.dumps(dict(session))) != session._loaded_text:
-            self._logins.save_draft(sid, text, app.permanent_session_lifetime.total_seconds())
-            session._loaded_text = text
+    def _replace(self, app: Flask, session: ServerSession, former: str) -> str | None:
+        """Ends the session `former`, and returns the id of a new one with the remaining items, if any."""
+        if self._user(session):
+            # A login that fails must leave the former session intact, whereas a logout must end it.
+            sid = self._create(app, session)
+            self._logins.destroy(former)
+            return sid
+        self._logins.destroy(former)
+        session.sid = None
+        return self._store(app, session)
+
+    def _create(self, app: Flask, session: ServerSession) -> str:
+        sid, text = secrets.token_urlsafe(24), self.serializer.dumps(dict(session))
+        self._logins.create(sid, text, app.permanent_session_lifetime.total_seconds())
+        session.sid, session._loaded_text = sid, text
+        session._loaded_user, session._needs_new_id = self._user(session), False
+        return sid
 
     def _store(self, app: Flask, session: ServerSession) -> str | None:
         """Saves or renews the session, and returns its id unless it has ended."""
-        seconds = app.permanent_session_lifetime.total_seconds()
+        if session.sid is None:
+            return self._create(app, session) if session else None
         # `session.modified` is set by assigning an equal value, and not by a change in place.
         text = self.serializer.dumps(dict(session))
         change = None if text == session._loaded_text else text
         needs_write = change or session.modified or app.config["SESSION_REFRESH_EACH_REQUEST"]
-        if session.sid is None:
-            sid = secrets.token_urlsafe(24)
-            self._logins.create(sid, text, seconds)
-            session.sid, session._loaded_user, session._needs_new_id = sid, self._user(session), False
-        elif needs_write and not self._logins.update(session.sid, change, seconds):
+        if needs_write and not self._logins.update(session.sid, change, app.permanent_session_lifetime.total_seconds()):
             return None
         session._loaded_text = text
         return session.sid

@@ -2,11 +2,14 @@
 
 import { OpenFeature } from "@openfeature/server-sdk";
 import { DayflyProvider } from "dayfly-embedded/openfeature";
+import { Sessions } from "dayfly-embedded/sessions";
 
 export function clientActions(db) {
   const limiter = db.limiter("pages", { limit: 10, windowMs: 600_000 });
   OpenFeature.setProvider(new DayflyProvider(db, { deadlineMs: 60_000 }));
+  const sessions = new Sessions(db, { deadlineMs: 60_000 });
   return {
+    session: (method, ...args) => sessions[method](...args),
     call: (type, key, method, ...args) => db[type](key)[method](...args),
     db: (method, ...args) => db[method](...args),
     increment: (key) => db.gcounter(key).increment(),

@@ -39,6 +39,14 @@ for (const [name, start] of Object.entries(DEPLOYMENTS)) {
       assert.equal(await edge.run("get", "n"), 40);
     });
 
+    await t.test("a session is shared, and its logout is final", async () => {
+      const id = await edge.run("session", "create", { user: "anna" });
+      assert.deepEqual(await other.run("session", "get", id), { user: "anna" });
+      await other.run("session", "destroy", id);
+      await edge.run("session", "set", id, { user: "anna", theme: "dark" });
+      assert.equal(await edge.run("session", "get", id), null);
+    });
+
     await t.test("a limiter allows exactly its limit", async () => {
       const decisions = await times(30, (index) => (index % 2 ? edge : other).run("hit", "anna"));
       assert.equal(decisions.filter(Boolean).length, 10);
