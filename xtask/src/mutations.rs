@@ -30,6 +30,8 @@ const LIMIT: Duration = Duration::from_secs(7_200);
 /// Parts of the names of tests that fail whenever a seed takes another course, even a correct one.
 const NOT_DETECTING: [&str; 2] = ["known_fault_", "workload_reaches_every_situation"];
 
+const STEM_LETTERS: usize = 5;
+
 const DIRECTORY: &str = "tests/mutations";
 const CORE: &str = "component/core/src";
 
@@ -58,7 +60,8 @@ pub fn check(workspace: &Workspace, filters: &[String], simulated: Option<&str>)
     ensure!(!mutations.is_empty(), "no mutation matches the filters");
     let scratch = MutationWorkspace::prepare(workspace)?;
     let started = Instant::now();
-    match scratch.test(simulated)? {
+    let selected: Vec<&str> = simulated.into_iter().collect();
+    match scratch.test(&selected)? {
         MutationOutcome::Survived => println!("baseline: all tests pass ({:.0} s)", started.elapsed().as_secs_f64()),
         MutationOutcome::Detected(tests) => bail!("these tests fail without any mutation: {}", tests.join(", ")),
         MutationOutcome::Hung => bail!("the tests time out without any mutation"),
@@ -66,7 +69,12 @@ pub fn check(workspace: &Workspace, filters: &[String], simulated: Option<&str>)
     let mut failures = Vec::new();
     for mutation in &mutations {
         let started = Instant::now();
-        let outcome = scratch.write(mutation, |source| mutation.apply(&source)).and_then(|()| scratch.test(simulated));
+        let outcome = scratch.write(mutation, |source| mutation.apply(&source)).and_then(|()| {
+            match scratch.test(&mutation.likely_tests(&selected))? {
+                MutationOutcome::Survived if selected.is_empty() => scratch.test(&[]),
+                outcome => Ok(outcome),
+            }
+        });
         scratch.write(mutation, Ok)?;
         let time = format!("{:.0} s", started.elapsed().as_secs_f64());
         match outcome {
@@ -142,6 +150,17 @@ impl SourceMutation {
         })
     }
 
+    /// Returns the filters of the tests to run first: the `selected` ones, or else those that share
+    /// a word stem with the mutation's name or file. That saves most of the slow simulations.
+    fn likely_tests<'a>(&'a self, selected: &[&'a str]) -> Vec<&'a str> {
+        if !selected.is_empty() {
+            return selected.to_vec();
+        }
+        let file = self.file.file_stem().and_then(OsStr::to_str);
+        let words = self.name.split('-').take(1).chain(file);
+        words.map(|word| word.get(..STEM_LETTERS).unwrap_or(word)).collect()
+    }
+
     fn apply(&self, source: &str) -> Result<String> {
         let found = source.matches(&self.search).count();
         ensure!(
@@ -202,11 +221,12 @@ impl MutationWorkspace {
         Ok(fs::write(self.directory.join(CORE).join(&mutation.file), source)?)
     }
 
-    /// Runs the simulation tests and, if they pass, the core's tests.
-    fn test(&self, simulated: Option<&str>) -> Result<MutationOutcome> {
-        for package in std::iter::once("dayfly-simulation").chain(simulated.is_none().then_some("dayfly-core")) {
+    /// Runs the simulation tests that match a filter. Without filters, runs all of them and, if they
+    /// pass, the core's tests.
+    fn test(&self, filters: &[&str]) -> Result<MutationOutcome> {
+        for package in std::iter::once("dayfly-simulation").chain(filters.is_empty().then_some("dayfly-core")) {
             for program in self.build(package)? {
-                match run(&program, simulated, &self.directory.join("tests/simulation"))? {
+                match run(&program, filters, &self.directory.join("tests/simulation"))? {
                     MutationOutcome::Survived => {}
                     found => return Ok(found),
                 }
@@ -233,11 +253,11 @@ impl MutationWorkspace {
     }
 }
 
-fn run(program: &Path, filter: Option<&str>, directory: &Path) -> Result<MutationOutcome> {
+fn run(program: &Path, filters: &[&str], directory: &Path) -> Result<MutationOutcome> {
     let log = program.with_extension("log");
     let mut test = Command::new("sh");
     test.args(["-c", &format!(r#"ulimit -c 0 && ulimit -S -t {CPU_SECONDS_MAX} && exec "$0" "$@""#)]).arg(program);
-    test.args(filter).current_dir(directory).env("CARGO_MANIFEST_DIR", directory).env("DAYFLY_SEEDS", SEEDS);
+    test.args(filters).current_dir(directory).env("CARGO_MANIFEST_DIR", directory).env("DAYFLY_SEEDS", SEEDS);
     test.args(NOT_DETECTING.iter().flat_map(|name| ["--skip", name]));
     test.env_remove("RUST_BACKTRACE").env_remove("DAYFLY_BLESS");
     test.stdout(fs::File::create(&log)?).stderr(Stdio::null());
