@@ -13,7 +13,7 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
-from ._cache_entries import CacheEntries, Entry, TooLarge, encode
+from ._cache_entries import CacheEntries, Entry, TooLarge, encode, is_small
 from ._client import Client
 from ._django_client import configured_client
 from ._errors import DayflyError, Refused
@@ -53,8 +53,8 @@ class DayflyCache(BaseCache):
         if seconds == 0:
             return not self.has_key(key, version)
         try:
-            return self._entries.add(name, encode(value), seconds)
-        except (TooLarge, DayflyError) as error:
+            return (stored := self._encode(key, value)) is not None and self._entries.add(name, stored, seconds)
+        except DayflyError as error:
             _tolerate(f"cannot add {key!r}", error)
             return False
 
@@ -66,17 +66,16 @@ class DayflyCache(BaseCache):
         if seconds == 0:
             self._entries.delete(names)
             return []
-        stored = {}
-        for name, key in names.items():
-            try:
-                stored[name] = encode(data[key])
-            except TooLarge as error:
-                _tolerate(f"cannot store {key!r}", error)
+        encoded = {name: it for name, key in names.items() if (it := self._encode(key, data[key])) is not None}
+        stored: dict[str, int | str] = {}
         try:
-            self._entries.set(stored, seconds)
+            # Small values go first, since there may be room only for them.
+            for are_small in (True, False):
+                group = {name: it for name, it in encoded.items() if is_small(it) == are_small}
+                self._entries.set(group, seconds)
+                stored |= group
         except DayflyError as error:
             _tolerate("cannot store values", error)
-            stored = {}
         failed = [name for name in names if name not in stored]
         try:
             # The previous values must not be served in place of the new ones.
@@ -98,12 +97,13 @@ class DayflyCache(BaseCache):
         if not isinstance(entry.stored, int):
             raise TypeError(f"the value of {key!r} is not a 64-bit integer")
         try:
-            return entry.stored + self._entries.increment(self.make_key(key, version), entry, delta)
+            added = self._entries.increment(self.make_key(key, version), entry, delta)
         except DayflyError as error:
-            # The replica rejects the entry's deadline if that has passed since the read.
-            if error.code != "bad_value":
-                _tolerate(f"cannot increment {key!r}", error)
+            _tolerate(f"cannot increment {key!r}", error)
             raise ValueError(f"Key {key!r} not found") from error
+        if added is None:
+            raise ValueError(f"Key {key!r} not found")
+        return entry.stored + added
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         existed = self.has_key(key, version)
@@ -136,6 +136,16 @@ class DayflyCache(BaseCache):
         """Returns a TTL, None for none, or 0 for a value that expires at once."""
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
         return None if seconds is None else 0 if seconds <= 0 else min(max(seconds, 0.001), TTL_SECONDS_MAX)
+
+    def _encode(self, key: Any, value: Any) -> int | str | None:
+        """Returns None for a value that is too large."""
+        try:
+            return encode(value)
+        except TooLarge as error:
+            if not self._entries.has_warned_of_size:
+                self._entries.has_warned_of_size = True
+                _LOG.warning("cache: cannot store %r: %s; further values that are too large are not logged", key, error)
+            return None
 
     def _find(self, key: Any, version: int | None) -> Entry | None:
         name = self.make_and_validate_key(key, version)

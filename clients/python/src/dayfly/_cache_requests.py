@@ -1,0 +1,60 @@
+"""Sends the requests of a cache, which a page is waiting for."""
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from ._client import Client
+from ._cluster import Request, Success
+from ._values import Fresh, to_json
+
+Change = dict[str, Any]
+
+# A batch must fit in one frame. A larger entry is sent alone.
+_BATCH_BYTES = 32 << 10
+
+
+class CacheRequests:
+    def __init__(self, client: Client, fresh: Fresh | None) -> None:
+        self._mode = client._mode
+        self._requester = client._requester.lenient().with_fresh(fresh)
+
+    def read(self, request: Request) -> Success:
+        request.is_urgent = True
+        return self._mode.run(self._requester.send(request))
+
+    def write(self, path: str, body: object, headers: dict[str, str] | None = None) -> dict[str, Any]:
+        request = Request("POST", path, body=to_json(body), headers=headers or {}, is_urgent=True)
+        return self._mode.run(self._requester.write(request, {"confirm": "best-effort"})).body
+
+    def write_groups(self, groups: Iterable[list[Change]]) -> None:
+        for batch in in_batches(groups):
+            self.write("/v1/batch", batch)
+
+    def key_pages(self, prefix: str) -> Iterator[list[dict[str, Any]]]:
+        """Lists the keys with their details."""
+        after = None
+        while True:
+            query = {"prefix": prefix, "after": after, "limit": 1000, "details": "true"}
+            page = self.read(Request("GET", "/v1/keys", query)).body
+            yield page["keys"]
+            if not (after := page.get("next")):
+                return
+
+
+def deletion(type: str, name: str) -> Change:
+    return {"type": type, "key": name, "delete": True}
+
+
+def in_batches(groups: Iterable[list[Change]]) -> Iterator[list[Change]]:
+    """Combines groups of changes into batches, without splitting any."""
+    batch: list[Change] = []
+    total = 0
+    for group in groups:
+        size = len(to_json(group).encode())
+        if batch and total + size > _BATCH_BYTES:
+            yield batch
+            batch, total = [], 0
+        batch += group
+        total += size
+    if batch:
+        yield batch
