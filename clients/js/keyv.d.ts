@@ -27,8 +27,8 @@ export interface KeyvDayflyOptions {
   /** Whether reads wait for the writes of other processes. Default: the client's option. */
   fresh?: Freshness;
   /**
-   * How full the database may be before a write evicts entries that have a TTL, or else fails.
-   * Default: 80.
+   * How full the database may be before a write evicts entries that have a TTL, or else fails. Small
+   * entries with a TTL may take this percentage of the room that other data leaves. Default: 80.
    */
   maxStorePercent?: number;
 }

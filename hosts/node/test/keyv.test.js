@@ -8,6 +8,7 @@ import { KeyvDayfly } from "dayfly-embedded/keyv";
 import Keyv5 from "keyv";
 import Keyv6 from "keyv6";
 import { expect } from "vitest";
+import { evictingCaches } from "../../../clients/js/src/eviction.js";
 import { Dayfly as Client } from "../../../clients/js/src/index.js";
 import { KeyvDayfly as ClientAdapter } from "../../../clients/js/src/keyv.js";
 import { TEST_TIMEOUT_MS } from "../../../clients/js/test/servers.js";
@@ -103,4 +104,96 @@ it("evicts only entries with a TTL, and leaves room for other data", async (t) =
   await assert.rejects(fill(undefined), /too full for cache entries/);
   assert.equal(await keyv.get("kept"), 1);
   await small.lwwregister("session").set("x".repeat(60_000));
+});
+
+/** Opens a database of 1 MiB, with a cache that uses the client's adapter. */
+async function smallStore(t) {
+  const small = await open(t, { storeMib: 1, deadlineMs: TEST_TIMEOUT_MS });
+  const remote = new Client(await small.listen(0), { deadlineMs: TEST_TIMEOUT_MS });
+  const cache = (namespace = "keyv") => new Keyv5(new ClientAdapter(remote), { namespace, throwOnErrors: true });
+  const share = async () => (await small.status()).usage.data / 2 ** 20;
+  return { remote, cache, keyv: cache(), share };
+}
+
+const HOUR_MS = 3_600_000;
+const PAGE = "x".repeat(8000);
+const numbers = (length) => Array.from({ length }, (_, n) => n);
+
+it("evicts large and old entries before small ones", async (t) => {
+  const { keyv } = await smallStore(t);
+  await keyv.set("a-count", 1, HOUR_MS / 2);
+  await keyv.set("z-largest", PAGE.repeat(5), 2 * HOUR_MS);
+  await keyv.set("z-oldest", PAGE, HOUR_MS);
+  for (const n of numbers(105)) await keyv.set(`page-${n}`, PAGE, HOUR_MS);
+  assert.deepEqual(await keyv.hasMany(["a-count", "z-largest", "z-oldest", "page-50"]), [true, false, false, true]);
+});
+
+it("keeps small entries within the share, and spares those in use", async (t) => {
+  const { keyv, share } = await smallStore(t);
+  await keyv.set("active", 1, HOUR_MS / 2);
+  await keyv.get("active");
+  for (const round of numbers(100)) {
+    const entries = numbers(20).map((n) => ({ key: `k${round}-${n}`, value: "x".repeat(600), ttl: HOUR_MS }));
+    assert((await keyv.setMany(entries)).every(Boolean));
+    assert((await share()) < 0.85);
+  }
+  assert.equal(await keyv.get("active"), 1);
+});
+
+it("stores small entries with a TTL in the room that other data leaves", async (t) => {
+  const { remote, keyv, share } = await smallStore(t);
+  for (let n = 0; (await share()) < 0.95; n++) await remote.lwwregister(`other/${n}`).set(PAGE);
+  const keys = numbers(20).map(String);
+  for (const key of keys) await keyv.set(key, 1, HOUR_MS);
+  const entries = [
+    { key: "page", value: PAGE, ttl: HOUR_MS },
+    { key: "permanent", value: 1 },
+    { key: "small", value: 1, ttl: HOUR_MS },
+  ];
+  assert.deepEqual(await keyv.setMany(entries), [false, false, true]);
+  assert((await keyv.hasMany(keys)).every(Boolean));
+});
+
+it("neither fails nor empties the cache under concurrent writers", async (t) => {
+  const { cache, share } = await smallStore(t);
+  const caches = ["a", "b", "c"].map(cache);
+  for (const round of numbers(3)) {
+    const results = await Promise.all(numbers(300).map((n) => caches[n % 3].set(`${round}-${n}`, PAGE, HOUR_MS)));
+    assert(results.every(Boolean));
+    assert((await share()) > 0.6);
+  }
+});
+
+it("does not let a write that waits for room undo a later call", async (t) => {
+  const { keyv, share } = await smallStore(t);
+  for (let n = 0; (await share()) < 0.8; n++) await keyv.store.set(`page-${n}`, PAGE, HOUR_MS);
+  const { store } = keyv;
+  const waiting = ["deleted", "replaced"].map((key) => store.set(key, PAGE.repeat(20), HOUR_MS));
+  await Promise.all([...waiting, store.delete("deleted"), store.set("replaced", "new", HOUR_MS)]);
+  assert.deepEqual(await store.getMany(["deleted", "replaced"]), [undefined, "new"]);
+});
+
+it("evicts caches for a write that outranks them", async (t) => {
+  const { remote, keyv } = await smallStore(t);
+  await keyv.set("permanent", PAGE);
+  for (const n of numbers(100)) await keyv.set(`page-${n}`, PAGE, HOUR_MS);
+  const login = (n) => evictingCaches(remote, () => remote.lwwregister(`login/${n}`).set(PAGE));
+  await Promise.all(numbers(50).map(login));
+  assert((await remote.count({ prefix: "keyv/" })) > 40);
+  const results = await Promise.allSettled(numbers(150).map(login));
+  assert(results.some((result) => result.reason?.code === "store_full"));
+  assert.deepEqual([await remote.count({ prefix: "keyv/" }), await keyv.get("permanent")], [1, PAGE]);
+});
+
+it("gives up early on a value that is too large, and warns once", async (t) => {
+  const warn = t.mock.method(console, "warn", () => {});
+  const write = t.mock.method(WritableStreamDefaultWriter.prototype, "write");
+  const counted = t.mock.fn(fetch);
+  const store = new ClientAdapter(new Client(url, { deadlineMs: TEST_TIMEOUT_MS, fetch: counted }));
+  for (const value of [randomBytes(1 << 20).toString("hex"), "x".repeat(5 << 20)]) {
+    await assert.rejects(store.set("large", value), { code: "payload_too_large" });
+  }
+  const compressed = write.mock.calls.reduce((total, call) => total + call.arguments[0].length, 0);
+  assert(compressed > 0 && compressed < 400_000, `${compressed} bytes were compressed`);
+  assert.deepEqual([warn.mock.callCount(), counted.mock.callCount()], [1, 0]);
 });
