@@ -1,6 +1,7 @@
 // The keys of login sessions. Python's `_logins.py` has the same layout and rules.
 
 import { checkOptions, checkStore, DayflyError } from "./error.js";
+import { evictingCaches } from "./eviction.js";
 import { checkFresh } from "./fresh.js";
 import { ignoreBusy } from "./held-hits.js";
 import { ACCEPT_INCOMPLETE, bestEffort, confirmed, urgent, WITH_DEADLINES } from "./urgent.js";
@@ -110,7 +111,8 @@ export class StoredSessions {
   }
 
   #write(/** @type {any[]} */ operations, isLogin = false) {
-    return this.#db.batch(operations, isLogin ? this.#calls.login : this.#calls.change);
+    const options = isLogin ? this.#calls.login : this.#calls.change;
+    return evictingCaches(this.#db, () => this.#db.batch(operations, options), { deadlineMs: options.deadlineMs });
   }
 
   /** @returns {Promise<Set<string>>} */

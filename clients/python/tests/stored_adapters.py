@@ -76,10 +76,10 @@ CACHED = (
     # This key is hashed.
     Cached("x" * 2000, "long"),
 )
-# The random block is longer than zlib's window, so only LZMA makes its repetitions fit.
+# Only 0.2.0 wrote this entry, whose repetitions are too far apart for zlib.
 LZMA_CACHED = Cached("lzma", hashlib.shake_128(b"stored").digest(33_000) * 3)
-# The entries by `KEY_PREFIX`. The largest is stored only once, to keep the fixture small.
-CACHES = {"": (*CACHED, LZMA_CACHED), "shop/ü": CACHED}
+# The entries by `KEY_PREFIX`.
+CACHES = {"": CACHED, "shop/ü": CACHED}
 
 
 class Site(Protocol):

@@ -2,11 +2,11 @@
 
 import asyncio
 import random
+import secrets
 import subprocess
 import zlib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from itertools import count
 from typing import Any
 from unittest.mock import Mock, patch
@@ -25,7 +25,6 @@ from rest_framework import throttling  # type: ignore[import-untyped]
 from dayfly import Client, DayflyError
 from dayfly._cache_entries import TooLarge, decode, encode
 from dayfly._cache_requests import CacheRequests
-from dayfly._eviction import evicting_caches
 from dayfly.django import SessionStore, get_client
 from dayfly.django_cache import DayflyCache
 
@@ -231,12 +230,14 @@ def test_eviction_needs_only_the_rights_for_the_prefix() -> None:
         assert cache.incr("n") == 2
 
 
-def test_a_write_that_outranks_caches_evicts_them(small_store: Client) -> None:
+def test_logins_evict_a_cache_that_is_no_longer_written(small_store: Client) -> None:
     small_store.lwwregister("keyv/keyv/permanent").set({"value": "x" * 30_000})
     fill_with_pages(50)
     with pytest.raises(DayflyError, match="store_full"):
-        for number in count():
-            evicting_caches(small_store, partial(small_store.lwwregister(f"login/{number}").set, "x" * 8000))
+        while True:
+            login = SessionStore()
+            login["noise"] = secrets.token_hex(8000)
+            login.create()
     assert (small_store.count("django-cache/"), small_store.count("keyv/")) == (0, 1)
 
 

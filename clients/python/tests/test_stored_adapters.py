@@ -25,6 +25,7 @@ from stored_adapters import (
     LIFETIME_SECONDS,
     LIMIT,
     LIMITS_STRATEGIES,
+    LZMA_CACHED,
     MANIFEST,
     SITES,
     Cached,
@@ -138,10 +139,12 @@ def test_the_django_cache_reads_and_changes_its_entries(directory: Path) -> None
     items = [json.loads(line) for line in (directory / EXPORT).read_bytes().splitlines()]
     registers = [it for it in items if it.get("type") == "lwwregister" and it["key"].startswith("django-cache/")]
     encodings = {it["value"].partition(":")[0] for it in registers if isinstance(it["value"], str)}
-    assert encodings >= {"pickle", "zlib", "lzma"}
+    has_lzma = release_of(directory) == "34170a28"
+    assert encodings >= {"pickle", "zlib", *(["lzma"] if has_lzma else [])}
+    caches = CACHES | {"": (*CACHES[""], LZMA_CACHED)} if has_lzma else CACHES
 
     with imported(directory) as stored, connect(stored.url) as db:
-        for key_prefix, entries in CACHES.items():
+        for key_prefix, entries in caches.items():
             with django_cache(stored.url, key_prefix) as cache:
                 for entry in entries:
                     check_cached(cache, entry)

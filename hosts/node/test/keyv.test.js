@@ -8,9 +8,9 @@ import { KeyvDayfly } from "dayfly-embedded/keyv";
 import Keyv5 from "keyv";
 import Keyv6 from "keyv6";
 import { expect } from "vitest";
-import { evictingCaches } from "../../../clients/js/src/eviction.js";
 import { Dayfly as Client } from "../../../clients/js/src/index.js";
 import { KeyvDayfly as ClientAdapter } from "../../../clients/js/src/keyv.js";
+import { Sessions } from "../../../clients/js/src/sessions.js";
 import { TEST_TIMEOUT_MS } from "../../../clients/js/test/servers.js";
 import { open } from "./databases.js";
 
@@ -173,11 +173,11 @@ it("does not let a write that waits for room undo a later call", async (t) => {
   assert.deepEqual(await store.getMany(["deleted", "replaced"]), [undefined, "new"]);
 });
 
-it("evicts caches for a write that outranks them", async (t) => {
+it("evicts a cache that is no longer written for logins", async (t) => {
   const { remote, keyv } = await smallStore(t);
   await keyv.set("permanent", PAGE);
   for (const n of numbers(100)) await keyv.set(`page-${n}`, PAGE, HOUR_MS);
-  const login = (n) => evictingCaches(remote, () => remote.lwwregister(`login/${n}`).set(PAGE));
+  const login = () => new Sessions(remote).create({ page: PAGE });
   await Promise.all(numbers(50).map(login));
   assert((await remote.count({ prefix: "keyv/" })) > 40);
   const results = await Promise.allSettled(numbers(150).map(login));

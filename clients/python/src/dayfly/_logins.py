@@ -13,6 +13,7 @@ from typing import Any, Literal, get_args
 from ._client import Client, check_integration
 from ._cluster import Request
 from ._errors import Refused, Unavailable
+from ._eviction import evicting_caches
 from ._handles import NAME_BYTES_MAX, op
 from ._retries import FRESH
 from ._values import TTL_SECONDS_MAX, Fresh, Operation, RequestOptions, as_batch, to_json
@@ -111,5 +112,9 @@ class Logins:
 
     def _write(self, outage: _WriteOutage | None, *operations: Operation[Any]) -> None:
         """Without `outage`, waits only briefly for the broker."""
-        request = Request("POST", "/v1/batch", body=to_json(as_batch(operations)), outage=outage, is_urgent=True)
-        self.client._mode.run(self._requester.write(request, {} if outage == "fail" else _BEST_EFFORT))
+
+        def send() -> None:
+            request = Request("POST", "/v1/batch", body=to_json(as_batch(operations)), outage=outage, is_urgent=True)
+            self.client._mode.run(self._requester.write(request, {} if outage == "fail" else _BEST_EFFORT))
+
+        evicting_caches(self.client, send)
