@@ -12,7 +12,9 @@ use serde_json::{Value, json};
 use super::explain_old_server;
 use super::file::{self, BackupLine};
 use crate::client::arguments::RequestArgs;
+use crate::client::http::ClusterClient;
 use crate::client::job::{JobClient, parsed};
+use crate::client::other_types::WrittenKeys;
 use crate::client::text::{counted, grouped};
 use crate::{Failure, ProgressReporter};
 
@@ -95,6 +97,9 @@ pub fn run(args: &ImportArgs) -> anyhow::Result<()> {
         let outcome = pass(ImportPass::FinishedTriggers).and_then(|_| pass(ImportPass::All));
         totals = outcome.context("the import is incomplete, and is safe to run again")?;
     }
+    let mut written = WrittenKeys::default();
+    file::lines(&input)?.map_while(Result::ok).for_each(|line| written.add_json(&line.text));
+    written.warn_of_other_types(&ClusterClient::new(&args.request.cluster)?);
     let ImportTotals { imported, expired, bytes: _ } = totals;
     let summary = match (args.json, args.dry_run) {
         (true, dry_run) => json!({"imported": imported, "expired": expired, "dry_run": dry_run}).to_string(),

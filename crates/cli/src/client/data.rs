@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::arguments::{ClusterArgs, ContextArgs, RequestArgs};
 use super::exact::ExactJson;
 use super::http::{ClusterClient, ClusterRequest, ClusterResponse};
+use super::other_types::WrittenKeys;
 use super::text::escaped;
 use super::{Failure, delete_prefix, operation, paging, path, ttl};
 
@@ -216,6 +217,10 @@ impl KeyArgs {
     fn path(&self) -> String {
         path::data(&self.type_name, &self.key)
     }
+
+    fn written(&self) -> WrittenKeys {
+        WrittenKeys::of(&self.type_name, &self.key)
+    }
 }
 
 impl WriteArgs {
@@ -228,6 +233,12 @@ impl WriteArgs {
         } else if let Some(context) = context {
             writeln!(out, "dayfly-context: {context}")?;
         }
+        Ok(())
+    }
+
+    /// Warns of the names in `written` that also exist with another type.
+    pub fn warn_of_other_types(&self, written: &WrittenKeys) -> anyhow::Result<()> {
+        written.warn_of_other_types(&ClusterClient::new(&self.ask.cluster)?);
         Ok(())
     }
 
@@ -314,6 +325,7 @@ pub fn update(args: &UpdateArgs) -> anyhow::Result<()> {
     // value is reported as `ResultUnreadable`, whose message warns against repeating the write.
     let body = paging::complete(&server, &args.key.path(), response.context.as_deref(), &response);
     let body = body.map_err(|failure| Failure::ResultUnreadable(failure.to_string()))?;
+    args.key.written().warn_of_other_types(&server);
     ttl::check_exists(&body)?;
     print(&response, &body, args.write.print.json, token.as_deref())
 }
@@ -324,7 +336,8 @@ pub fn delete(args: &DeleteArgs) -> anyhow::Result<()> {
     match (&args.key, &args.prefix) {
         (Some(key), _) => {
             let done = serde_json::json!({"key": key.key, "type": key.type_name, "deleted": true});
-            args.write.change("DELETE", &key.path(), None, &done)
+            args.write.change("DELETE", &key.path(), None, &done)?;
+            args.write.warn_of_other_types(&key.written())
         }
         (None, Some(prefix)) if args.dry_run => delete_prefix::dry_run(prefix, ask, print.json),
         (None, Some(prefix)) => delete_prefix::run(prefix, ask, context, print.json),

@@ -3,10 +3,12 @@
 use std::io;
 
 use clap::Args;
+use serde::Deserialize;
 use serde_json::json;
 
 use super::data::{WriteArgs, key_name};
 use super::exact::JsonFields;
+use super::other_types::{TypedKey, WrittenKeys};
 use super::{Failure, path};
 
 #[derive(Debug, Args)]
@@ -44,6 +46,12 @@ impl NameArgs {
     }
 }
 
+/// The keys that a trigger will write. A view has none.
+#[derive(Default, Deserialize)]
+struct DefinedWrites {
+    write: Vec<TypedKey>,
+}
+
 pub fn define(kind: &str, DefineArgs { named, definition, write }: &DefineArgs) -> anyhow::Result<()> {
     let read_error = |error| Failure::Usage(format!("cannot read standard input: {error}"));
     let definition = match definition.as_str() {
@@ -54,7 +62,12 @@ pub fn define(kind: &str, DefineArgs { named, definition, write }: &DefineArgs) 
         let reason = if error.is_data() { String::new() } else { format!(": {error}") };
         return Err(Failure::Usage(format!("the definition is not a JSON object{reason}")).into());
     }
-    write.change("PUT", &named.path(kind), Some(&definition), &json!({kind: named.name, "defined": true}))
+    write.change("PUT", &named.path(kind), Some(&definition), &json!({kind: named.name, "defined": true}))?;
+    let mut written = WrittenKeys::default();
+    for key in serde_json::from_str::<DefinedWrites>(&definition).unwrap_or_default().write {
+        written.add(key);
+    }
+    write.warn_of_other_types(&written)
 }
 
 pub fn delete(kind: &str, RemoveArgs { named, write }: &RemoveArgs) -> anyhow::Result<()> {

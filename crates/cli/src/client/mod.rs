@@ -14,6 +14,7 @@ pub mod http;
 pub mod job;
 pub mod listing;
 pub mod operation;
+pub mod other_types;
 pub mod paging;
 pub mod path;
 mod query_name;

@@ -44,6 +44,7 @@ use crate::client::arguments::{ClusterArgs, seconds};
 use crate::client::data::key_name;
 use crate::client::error_response::FailedWriteOutcome;
 use crate::client::http::{ClusterClient, ClusterRequest, TransportError};
+use crate::client::other_types::WrittenKeys;
 use batch::{Batch, Batcher};
 use csv_number::DecimalSeparator;
 use mark::{MarkError, ProgressMark};
@@ -208,13 +209,18 @@ pub fn run(args: &LoadArgs) -> anyhow::Result<ExitCode> {
         }
     })?;
     let checked = if bytes.is_some() && !args.skip_bad { check::check(&input, &run) } else { Ok(()) };
+    let mut written = WrittenKeys::default();
     let stop = match checked {
-        Ok(()) => transfer(&run, input)?.or_else(|| run.verify_writes()),
+        Ok(()) => transfer(&run, input, &mut written)?.or_else(|| run.verify_writes()),
         Err(stop) => Some(stop),
     };
     if let (Some(mark), Some(stop @ LoadStopReason::MarkPastEnd { .. })) = (&run.mark, &stop) {
         run.progress.end();
         bail!(Failure::Usage(format!("--mark {}: {stop}", mark.name())));
+    }
+    if !run.flag.is_raised() {
+        run.progress.end();
+        written.warn_of_other_types(&run.server);
     }
     Ok(ExitCode::from(report(&run, stop)))
 }
@@ -267,7 +273,7 @@ fn read_initial_mark(mark: &ProgressMark, server: &ClusterClient) -> Result<u64,
     }
 }
 
-fn transfer(run: &LoadState, input: File) -> io::Result<Option<LoadStopReason>> {
+fn transfer(run: &LoadState, input: File, written: &mut WrittenKeys) -> io::Result<Option<LoadStopReason>> {
     let (messages, receiver) = sync_channel(reader::GROUPS_AHEAD);
     let (format, from, to) = (run.args.format(), run.first_line, run.args.to_line);
     // The reader thread is never joined, because it may block forever on a pipe.
@@ -282,7 +288,7 @@ fn transfer(run: &LoadState, input: File) -> io::Result<Option<LoadStopReason>> 
         }
         drop(queue);
         let mut batcher = Batcher::new(usize::from(run.args.batch));
-        let stop = batch_all(run, &receiver, &mut batcher, &batches);
+        let stop = batch_all(run, &receiver, &mut batcher, &batches, written);
         if let Some(rest) = batcher.flush() {
             // Sending fails only if the stop flag has already ended all sender threads.
             let _ = batches.send(rest);
@@ -302,6 +308,7 @@ fn batch_all(
     receiver: &Receiver<ReaderMessage>,
     batcher: &mut Batcher,
     batches: &SyncSender<Batch>,
+    written: &mut WrittenKeys,
 ) -> Option<LoadStopReason> {
     while !run.flag.is_raised() {
         let finished = match receiver.recv_timeout(LINGER) {
@@ -318,6 +325,7 @@ fn batch_all(
                             None
                         }
                     };
+                    item.iter().for_each(|item| written.add_json(&item.json));
                     let max_bytes = run.batch_bytes.load(Ordering::Relaxed);
                     if let Some(batch) = batcher.push(entry.number, entry.bytes, item, max_bytes)
                         && batches.send(batch).is_err()

@@ -59,6 +59,7 @@ fn session_tokens_and_replica_are_sent() {
         ["update", "gcounter", "n", "increment", "--context", "A", "--after", "B", "--show-context", "--replica", "r1"];
     assert_eq!(run(&url, &args).ok(), "1\ndayfly-context: A.w1\n");
     assert_eq!(run(&url, &["get", "gcounter", "n", "--after", "C"]).ok(), "1\n");
+    let read = &cluster.reads()[0];
     let state = cluster.state();
     assert_eq!(state.requests[0].line, "POST /replicas/r1/v1/data/gcounter/n");
     assert_eq!(
@@ -66,10 +67,7 @@ fn session_tokens_and_replica_are_sent() {
         (Some("A"), Some("B"))
     );
     assert_eq!(state.requests[0].header("content-type"), Some("application/json"));
-    assert_eq!(
-        (state.requests[1].header("dayfly-context"), state.requests[1].header("dayfly-after")),
-        (None, Some("C"))
-    );
+    assert_eq!((read.header("dayfly-context"), read.header("dayfly-after")), (None, Some("C")));
 }
 
 #[test]
@@ -145,7 +143,7 @@ fn busy_response_is_retried_until_timeout() {
     let url = cluster.url();
     cluster.fail([MockFault::NotYet, MockFault::Busy]);
     assert_eq!(run(&url, &["update", "gcounter", "n", "increment"]).ok(), "1\n");
-    assert_eq!(cluster.state().requests.len(), 3);
+    assert_eq!(cluster.state().requests.iter().filter(|request| request.line.starts_with("POST")).count(), 3);
     cluster.fail([MockFault::Busy; 100]);
     run(&url, &["update", "gcounter", "n", "increment", "--timeout", "1"]).assert_exit(1, &["busy"]);
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(1)));

@@ -11,6 +11,7 @@ mod loading;
 mod memory_only;
 mod metrics_page;
 mod monitoring;
+mod other_types;
 mod output;
 mod restart;
 mod short_lives;
