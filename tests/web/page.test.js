@@ -59,6 +59,17 @@ test("the web console", async (t) => {
     assert.equal(await db.count({ prefix: ".." }), 17);
   });
 
+  await t.test("warns of a name that exists with another type, and links to it", async () => {
+    await db.dwflag("flags/sale").enable();
+    await db.gset("flags/sale-2").add([1]);
+    await apply(page, "ewflag", "flags/sale", "disable");
+    await shows(page, "#other-types", /^This name also exists as dwflag\. /);
+    await db.ewflag("flags/sale").delete();
+    await page.click("#other-types a");
+    await shows(page, "#value", "true");
+    await shows(page, "#other-types", "");
+  });
+
   await t.test("explains bad input", async () => {
     await apply(page, "orset", "bad", "add", "anna");
     await shows(page, "#editor-error", /not valid JSON. Example/);

@@ -7,6 +7,7 @@ import { $, setText } from "./dom.js";
 import { prettyJson } from "./format.js";
 import { isCollection, toItems } from "./items.js";
 import { linkTo, onLink } from "./links.js";
+import { resetOtherTypes, showOtherTypes } from "./other-types.js";
 import { onSave, resetRegister, showRegister } from "./register.js";
 import { onEdit, resetTable, showTable } from "./table.js";
 
@@ -106,6 +107,7 @@ export async function follow() {
   if (!key) return setText("value", "Choose a key, or type the name of a new one.");
   if (document.hidden) return;
   const options = { signal, deadlineMs: Infinity };
+  void showOtherTypes(current, signal);
   try {
     if (isCollection(type)) {
       // The client's public methods cannot read a page together with its TTLs.
@@ -130,6 +132,7 @@ function select(type, key, delayMs = 0) {
   isOperationChosen = exists = false;
   resetTable(type);
   resetRegister();
+  resetOtherTypes();
   if (!sameType) showOperations();
   for (const id of ["value", "live", "done", "editor-error"]) setText(id, "");
   watching?.abort();
