@@ -44,7 +44,11 @@ tests:
             exp_annotations: { summary: "The store rejects new items: delete data or raise store-mib." }
   - interval: 1m
     input_series:
-      - { series: 'dayfly_data_bytes{instance="bad"}', values: "95x200" }
+      - { series: 'dayfly_data_bytes{instance="bad"}', values: "80x200" }
+      - { series: 'dayfly_sequenced_key_bytes{instance="bad"}', values: "10x200" }
+      - { series: 'dayfly_writer_bytes{instance="bad"}', values: "5x200" }
+      - { series: 'dayfly_sequenced_key_bytes{instance="good"}', values: "1x200" }
+      - { series: 'dayfly_writer_bytes{instance="good"}', values: "1x200" }
       - { series: 'dayfly_data_bytes{instance="good"}', values: "80x200" }
       - { series: 'dayfly_store_limit_bytes{instance="bad"}', values: "100x200" }
       - { series: 'dayfly_store_limit_bytes{instance="good"}', values: "100x200" }
@@ -82,6 +86,8 @@ tests:
       - { series: 'dayfly_requests_total{instance="good",status="5xx"}', values: "0+1x200" }
       - { series: 'dayfly_requests_total{instance="bad",status="2xx"}', values: "0+100x200" }
       - { series: 'dayfly_requests_total{instance="good",status="2xx"}', values: "0+100x200" }
+      - { series: 'dayfly_requests_total{instance="bad",status="expected"}', values: "0+900x200" }
+      - { series: 'dayfly_requests_total{instance="good",status="expected"}', values: "0+900x200" }
     alert_rule_test:
       - alertname: DayflyServerErrors
         eval_time: 3h
@@ -144,3 +150,76 @@ tests:
         exp_alerts:
           - exp_labels: { instance: bad, severity: warning }
             exp_annotations: { summary: "Dead writers are not being collected: dayfly status names the cause." }
+  - interval: 1m
+    input_series:
+      - { series: 'dayfly_request_failures_total{instance="bad",code="store_full"}', values: "0x5 1x5" }
+      - { series: 'dayfly_request_failures_total{instance="good",code="busy"}', values: "0x5 1x5" }
+      - { series: 'dayfly_request_failures_total{instance="good",code="store_full"}', values: "3x11" }
+    alert_rule_test:
+      - alertname: DayflyRequestsRejected
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { instance: bad, code: store_full, severity: critical }
+            exp_annotations: { summary: "Requests fail with store_full." }
+  - interval: 1m
+    input_series:
+      - { series: 'dayfly_vault_errors_total{instance="bad"}', values: "0+1x200" }
+      - { series: 'dayfly_vault_errors_total{instance="good"}', values: "0x175 1x25" }
+    alert_rule_test:
+      - alertname: DayflyStorageErrors
+        eval_time: 3h
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations: { summary: "Reads or writes of stored state fail repeatedly." }
+  - interval: 1m
+    input_series:
+      - { series: 'dayfly_lost_total{instance="bad"}', values: "0x5 1x5" }
+      - { series: 'dayfly_lost_total{instance="good"}', values: "1x11" }
+    alert_rule_test:
+      - alertname: DayflyReplicaCrashed
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations: { summary: "A replica stopped because of an error." }
+  - interval: 1m
+    input_series:
+      - { series: 'dayfly_instance_restarts_total{instance="bad"}', values: "0x5 1x5" }
+      - { series: 'dayfly_instance_restarts_total{instance="good"}', values: "1x11" }
+    alert_rule_test:
+      - alertname: DayflyReplicaCrashed
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations: { summary: "A replica stopped because of an error." }
+  - interval: 1m
+    input_series:
+      - { series: 'dayfly_dropped_frames_total{instance="bad",reason="other_key"}', values: "0+1x200" }
+      - { series: 'dayfly_dropped_frames_total{instance="good",reason="own"}', values: "0+9x200" }
+    alert_rule_test:
+      - alertname: DayflyFramesDropped
+        eval_time: 3h
+        exp_alerts:
+          - exp_labels: { instance: bad, reason: other_key, severity: warning }
+            exp_annotations: { summary: "A replica keeps discarding frames: other_key." }
+  - interval: 1m
+    input_series:
+      - { series: 'dayfly_bucket_denied_total{instance="bad"}', values: "0 4x10" }
+      - { series: 'dayfly_bucket_denied_total{instance="good"}', values: "0x11" }
+    alert_rule_test:
+      - alertname: DayflyBucketDenied
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: critical }
+            exp_annotations: { summary: "The bucket denies requests: check the credentials and their rights." }
+  - interval: 1m
+    input_series:
+      - { series: 'dayfly_bucket_errors_total{instance="bad"}', values: "0+5x10" }
+      - { series: 'dayfly_bucket_errors_total{instance="good"}', values: "0x5 9x5" }
+      - { series: 'dayfly_bucket_requests_total{instance="bad",method="get"}', values: "0+60x10" }
+      - { series: 'dayfly_bucket_requests_total{instance="good",method="get"}', values: "0+60x10" }
+    alert_rule_test:
+      - alertname: DayflyBucketFailing
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { instance: bad, severity: warning }
+            exp_annotations: { summary: "Over 1 % of the requests to the bucket fail." }

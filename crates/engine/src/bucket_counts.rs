@@ -12,6 +12,7 @@ static DELETES: AtomicU64 = AtomicU64::new(0);
 static CONFLICTS: AtomicU64 = AtomicU64::new(0);
 static THROTTLED: AtomicU64 = AtomicU64::new(0);
 static ERRORS: AtomicU64 = AtomicU64::new(0);
+static DENIED: AtomicU64 = AtomicU64::new(0);
 
 /// The requests that this process has made for the log of a bucket-only cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +26,8 @@ pub struct BucketCounts {
     pub throttled: u64,
     /// Requests that failed or were denied.
     pub errors: u64,
+    /// Those of the errors that persist until the configuration is changed.
+    pub denied: u64,
 }
 
 impl BucketCounts {
@@ -36,6 +39,7 @@ impl BucketCounts {
             conflicts: read(&CONFLICTS),
             throttled: read(&THROTTLED),
             errors: read(&ERRORS),
+            denied: read(&DENIED),
         }
     }
 }
@@ -51,6 +55,9 @@ pub(crate) fn counted(request: ObjectRequest, send: impl FnOnce(ObjectRequest) -
     };
     method.fetch_add(1, Ordering::Relaxed);
     let reply = send(request);
+    if matches!(reply.outcome, ObjectOutcome::Rejected(_)) {
+        DENIED.fetch_add(1, Ordering::Relaxed);
+    }
     let failure = match reply.outcome {
         ObjectOutcome::Mismatch | ObjectOutcome::Busy if is_commit => &CONFLICTS,
         ObjectOutcome::Throttled(_) => &THROTTLED,
@@ -59,4 +66,19 @@ pub(crate) fn counted(request: ObjectRequest, send: impl FnOnce(ObjectRequest) -
     };
     failure.fetch_add(1, Ordering::Relaxed);
     reply
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn denial_is_counted_apart_from_passing_errors() {
+        let before = BucketCounts::read();
+        for outcome in [ObjectOutcome::Rejected("403".to_owned()), ObjectOutcome::Failed("500".to_owned())] {
+            counted(ObjectRequest::List, |_| outcome.into());
+        }
+        let after = BucketCounts::read();
+        assert_eq!((after.denied - before.denied, after.errors - before.errors), (1, 2));
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use dayfly_engine::contract;
 use http_body_util::Full;
@@ -19,6 +19,19 @@ pub enum ServerBody {
     Whole(Full<Bytes>),
     /// A stream of server-sent events, which ends when the sender is dropped.
     Events(mpsc::Receiver<Bytes>),
+}
+
+impl ServerBody {
+    /// Returns the code in the body of an error response.
+    pub(crate) fn error_code(&self) -> Option<String> {
+        let Self::Whole(body) = self else { return None };
+        // `Full` has no accessor, but its clone shares the bytes and is ready at once.
+        let polled =
+            hyper::body::Body::poll_frame(Pin::new(&mut body.clone()), &mut Context::from_waker(Waker::noop()));
+        let Poll::Ready(Some(Ok(frame))) = polled else { return None };
+        let json: serde_json::Value = serde_json::from_slice(frame.data_ref()?).ok()?;
+        json["error"]["code"].as_str().map(str::to_owned)
+    }
 }
 
 impl Default for ServerBody {

@@ -123,7 +123,7 @@ impl<H: ReplicaBackend> HttpServer<H> {
             }
             Err(error) => error.into_response(),
         };
-        self.backend.count(ResponseSample::new(&parts, response.status().as_u16(), began.elapsed()));
+        self.backend.count(ResponseSample::new(&parts, &response, began.elapsed()));
         log(&parts, &id, &response, began);
         response.headers_mut().insert(&request_id::HEADER, id);
         response

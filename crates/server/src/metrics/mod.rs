@@ -6,6 +6,7 @@
 
 mod exposition;
 mod observed;
+mod outcome;
 mod process;
 
 use std::time::Duration;

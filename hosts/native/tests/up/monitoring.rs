@@ -36,6 +36,19 @@ fn metrics_are_well_formed_and_count_requests() {
 }
 
 #[test]
+fn only_failures_count_as_server_errors() {
+    let cluster = UpTestCluster::start(&["--replicas", "1", "--store-mib", "1"]);
+    cluster.wait_for_response("/readyz", |response| response.status == 200);
+    assert_eq!(cluster.get("/v1/data/gcounter/n?until=1").status, 503);
+    let large = json!({"set": "x".repeat(60_000)});
+    assert!((0..100).any(|n| cluster.send("POST", &format!("/v1/data/lwwregister/{n}"), &large).status == 507));
+    let samples = exposition::read(&cluster.get("/metrics").text());
+    assert_eq!(samples["dayfly_requests_total{status=\"5xx\"}"], 1.0);
+    assert_eq!(samples["dayfly_request_failures_total{code=\"store_full\"}"], 1.0);
+    assert!(samples["dayfly_requests_total{status=\"expected\"}"] >= 1.0);
+}
+
+#[test]
 fn metrics_of_many_replicas_are_aggregated() {
     let cluster = UpTestCluster::start(&["--replicas", "65"]);
     // Replicas connect one at a time, so wait until all are connected.
