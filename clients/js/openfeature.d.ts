@@ -3,7 +3,8 @@ import type { Dayfly, Freshness } from "./index.js";
 
 /**
  * A provider for OpenFeature's server SDK. It evaluates flags from its watch, or else reads them. In
- * an outage it serves their last known definitions. The provider never closes `db`.
+ * an outage it serves their last known definitions. Its initialization fails if the server denies
+ * access to the flags. The provider never closes `db`.
  */
 export class DayflyProvider {
   constructor(db: Dayfly, options?: DayflyProviderOptions);

@@ -2,7 +2,7 @@
 // Python client has the same rules in `_flag_source.py`.
 
 import { ON_WRITE, WITHOUT_SESSION } from "./database.js";
-import { DayflyError } from "./error.js";
+import { DayflyError, isControlFlow } from "./error.js";
 import { FLAG_TYPES } from "./flag-rules.js";
 import { stringify } from "./json.js";
 import { sleep } from "./time.js";
@@ -13,6 +13,8 @@ const POLL_MS = 5000;
 /** The same while the database is unreachable. */
 const RECOVERY_MS = 1000;
 const PAGE_SIZE = 1000;
+/** The statuses below 500 with which a gateway reports overload. */
+const OVERLOAD_STATUSES = [408, 429];
 
 /**
  * @typedef {"ready" | "stale" | "error"} FlagStatus
@@ -28,7 +30,7 @@ export class FlagSource {
   #stop;
   /** @type {FlagStatus} */
   #status = "ready";
-  /** @type {Map<string, string> | undefined} The JSON text of each flag, by its name. */
+  /** @type {Map<string, string> | undefined} The text of each flag, by its name. */
   #listed;
   /** @type {Map<string, string | undefined>} The results of the reads since that listing. */
   #lastRead = new Map();
@@ -50,18 +52,32 @@ export class FlagSource {
     [this.#db, this.#prefix, this.#read, this.#listener] = [db, prefix, read, listener];
   }
 
-  /** Lists the flags and starts to watch. Rejects if the database is unreachable, but keeps trying. */
+  /** Lists the flags and starts to watch. Rejects if the listing fails, but keeps trying. */
   async start(/** @type {boolean} */ mayServeWatch) {
     this.stop();
     const { signal } = (this.#stop = new AbortController());
     if (mayServeWatch) this.#db[ON_WRITE](this.#prefix, () => (this.#verified = new Set()), signal);
     const failure = await this.#list(signal).then(
       (entries) => void (this.#listed = this.#texts(entries)),
-      (error) => (isOutage(error) ? error : undefined),
+      (error) => (signal.aborted ? undefined : error),
     );
     // The SDK itself reports the result of an initialization.
     this.#status = failure ? "error" : "ready";
     void this.#run(mayServeWatch, signal);
+    if (failure) throw failure;
+  }
+
+  /** Rejects if the server denies access to the flags. An outage shows only in the evaluations. */
+  async checkAccess() {
+    if (!canSendRequests()) return;
+    const options = urgent({ deadlineMs: this.#read.deadlineMs });
+    const failure = await this.#sessionless()
+      .keyPage({ prefix: this.#prefix, limit: 1 }, options)
+      .then(
+        () => undefined,
+        (error) => (isOutage(error) || isControlFlow(error) ? undefined : error),
+      );
+    this.#status = failure ? "error" : "ready";
     if (failure) throw failure;
   }
 
@@ -70,19 +86,16 @@ export class FlagSource {
     this.#isLive = false;
   }
 
-  /** Returns the JSON text of a flag, which is undefined if it does not exist. */
+  /** Returns a flag's values by their type as JSON text, which is undefined if it does not exist. */
   async get(/** @type {string} */ name) {
     const verified = this.#verified;
     if (this.#isLive && (verified?.has(name) ?? true)) return { text: this.#listed?.get(name), isStale: false };
     try {
       const keys = FLAG_TYPES.map((type) => ({ type, key: this.#prefix + name }));
-      const value = (await this.#db.read(keys, urgent(this.#read))).values.find((it) => it !== undefined);
-      return {
-        text: this.#noteRead(name, value === undefined ? undefined : stringify(value), verified),
-        isStale: false,
-      };
+      const { values } = await this.#db.read(keys, urgent(this.#read));
+      return { text: this.#noteRead(name, toText(values), verified), isStale: false };
     } catch (error) {
-      this.#noteFailure(error);
+      if (concernsAllFlags(error)) this.#noteFailure(error);
       const text = this.#lastRead.has(name) ? this.#lastRead.get(name) : this.#listed?.get(name);
       if (text === undefined) throw error;
       return { text, isStale: true };
@@ -99,8 +112,10 @@ export class FlagSource {
     return text;
   }
 
+  /** An outage passes by itself. A rejection needs an operator, so it is an error even with known flags. */
   #noteFailure(/** @type {any} */ error) {
-    if (isOutage(error)) this.#setStatus(this.#listed || this.#lastRead.size > 0 ? "stale" : "error", error.message);
+    const knowsFlags = this.#listed !== undefined || this.#lastRead.size > 0;
+    this.#setStatus(isOutage(error) && knowsFlags ? "stale" : "error", error.message);
   }
 
   #setStatus(/** @type {FlagStatus} */ status, message = "") {
@@ -120,7 +135,7 @@ export class FlagSource {
       hasWarned ||= isRejected;
       await this.#list(signal).then(
         (entries) => this.#update(entries),
-        (error) => this.#noteFailure(error),
+        (error) => isShutdown(error) || this.#noteFailure(error),
       );
       await sleep(isOutage(failure) ? RECOVERY_MS : POLL_MS, signal);
     }
@@ -165,17 +180,46 @@ export class FlagSource {
   }
 
   #texts(/** @type {import("../index.js").Entry[]} */ entries) {
-    const texts = new Map();
-    for (const type of [...FLAG_TYPES].reverse()) {
-      for (const { key, value } of entries.filter((entry) => entry.type === type)) {
-        texts.set(key.slice(this.#prefix.length), stringify(value));
-      }
+    /** @type {Map<string, unknown[]>} */
+    const flags = new Map();
+    for (const { type, key, value } of entries) {
+      const [name, at] = [key.slice(this.#prefix.length), FLAG_TYPES.findIndex((it) => it === type)];
+      if (at >= 0) flags.set(name, Object.assign(flags.get(name) ?? [], { [at]: value }));
     }
-    return texts;
+    return new Map(Array.from(flags, ([name, values]) => [name, toText(values)]));
   }
 }
 
-/** Returns whether an error concerns the whole database, and not one request or its caller. */
+/** Encodes the values of a flag's keys, which are in the order of `FLAG_TYPES`. */
+function toText(/** @type {unknown[]} */ values) {
+  const existing = FLAG_TYPES.map((type, at) => [type, values[at]]).filter(([, value]) => value !== undefined);
+  return existing.length > 0 ? stringify(Object.fromEntries(existing)) : undefined;
+}
+
+/** Returns false in the global scope of an edge runtime, which allows no I/O. */
+function canSendRequests() {
+  try {
+    return Boolean(new AbortController());
+  } catch {
+    return false;
+  }
+}
+
+/** Returns false for an error that is due to one flag's name or size, or to the caller. */
+function concernsAllFlags(/** @type {unknown} */ error) {
+  return error instanceof DayflyError && !isShutdown(error) && !["bad_key", "answer_too_large"].includes(error.code);
+}
+
+function isShutdown(/** @type {any} */ error) {
+  return ["aborted", "closed"].includes(error?.code);
+}
+
+/** Returns whether the database is unreachable or failing, as opposed to rejecting the request. */
 function isOutage(/** @type {unknown} */ error) {
-  return error instanceof DayflyError && !["aborted", "closed"].includes(error.code) && (error.status ?? 500) >= 500;
+  if (!(error instanceof DayflyError) || isShutdown(error)) return false;
+  // The client itself raises these, so their status does not describe them.
+  if (error.code === "incomplete") return true;
+  if (["no_token", "bad_token"].includes(error.code)) return false;
+  const status = error.status ?? 500;
+  return status >= 500 || OVERLOAD_STATUSES.includes(status);
 }

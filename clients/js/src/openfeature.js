@@ -3,7 +3,7 @@
 import { ErrorCode, OpenFeatureEventEmitter, ProviderEvents } from "@openfeature/server-sdk";
 import { URLS } from "./database.js";
 import { checkOptions, checkStore } from "./error.js";
-import { evaluate } from "./flag-rules.js";
+import { agreedValue, evaluate, FlagConflict } from "./flag-rules.js";
 import { FlagSource } from "./flag-source.js";
 import { checkFresh, FRESH } from "./fresh.js";
 import { isEdgeRuntime } from "./platform.js";
@@ -21,6 +21,8 @@ export class DayflyProvider {
   events = new OpenFeatureEventEmitter();
   #prefix;
   #source;
+  /** @type {Set<string>} The flags whose conflict has been logged. */
+  #conflicts = new Set();
 
   /**
    * @param {Dayfly} db
@@ -45,8 +47,15 @@ export class DayflyProvider {
     // A watch is neither fresh nor subject to a function's staleness bound. A client from an older
     // package lacks the property, and cannot report its writes.
     const mayServeWatch = db[FRESH] !== undefined && !(fresh ?? db[FRESH]) && !involvesFunction(db);
-    // Without this method, the SDK treats the provider as ready at once.
-    if (watch ?? !involvesFunction(db)) this.initialize = () => this.#source.start(mayServeWatch);
+    const isWatching = watch ?? !involvesFunction(db);
+    this.initialize = () => (isWatching ? this.#source.start(mayServeWatch) : this.#initializeWithoutWatch());
+  }
+
+  #initializeWithoutWatch() {
+    // Evaluations are reads, and need not wait for the check. The SDK would return their defaults
+    // until it ends, which on a platform that freezes may be never.
+    this.events.emit(ProviderEvents.Ready);
+    return this.#source.checkAccess();
   }
 
   async onClose() {
@@ -81,13 +90,19 @@ export class DayflyProvider {
       const { text, isStale } = await this.#source.get(name);
       if (text === undefined) return failure(ErrorCode.FLAG_NOT_FOUND, `there is no key "${this.#prefix + name}"`);
       // OpenFeature's values are plain JSON, without bigints or JsonNumbers.
-      const result = evaluate(name, JSON.parse(text), String(id));
+      const result = evaluate(name, agreedValue(JSON.parse(text)), String(id));
       if (isStale) result.reason = "STALE";
       const found = result.value === null ? "null" : typeof result.value;
       return found === kind ? result : failure(ErrorCode.TYPE_MISMATCH, `expected ${kind}, found ${found}`);
     } catch (error) {
+      if (error instanceof FlagConflict) this.#warnOnce(name, error);
       return failure(error instanceof SyntaxError ? ErrorCode.PARSE_ERROR : ErrorCode.GENERAL, error.message);
     }
+  }
+
+  #warnOnce(/** @type {string} */ name, /** @type {FlagConflict} */ conflict) {
+    if (!this.#conflicts.has(name)) console.warn(`dayfly: the flag "${name}" returns its default: ${conflict.message}`);
+    this.#conflicts.add(name);
   }
 }
 

@@ -5,7 +5,7 @@ import { OpenFeature, ProviderEvents } from "@openfeature/server-sdk";
 import { Dayfly } from "dayfly";
 import { DayflyProvider } from "dayfly/openfeature";
 import { LONG_TIMEOUTS } from "./partition.js";
-import { eventually, up } from "./servers.js";
+import { eventually, makeToken, serve, TOKEN_KEYS, up } from "./servers.js";
 
 const CASES = JSON.parse(readFileSync(new URL("../../../tests/fixtures/flags.json", import.meta.url), "utf8"));
 const KINDS = { boolean: "Boolean", string: "String", number: "Number", object: "Object" };
@@ -50,6 +50,28 @@ test("the OpenFeature provider", async (t) => {
       ["zero override", "all rollout-1", "off default"],
     );
     assert.throws(() => new DayflyProvider(server.url), /needs a client/);
+  });
+
+  for (const watch of [true, false]) {
+    await t.test(`does not choose between keys that disagree, with watch: ${watch}`, async (t) => {
+      const [warn, prefix] = [t.mock.method(console, "warn", () => {}), `twins-${watch}/`];
+      const flags = await use({ watch, prefix });
+      await db.dwflag(`${prefix}sale`).enable();
+      await db.ewflag(`${prefix}sale`).disable();
+      for (const fallback of [true, false]) {
+        const { value, errorCode, errorMessage } = await flags.getBooleanDetails("sale", fallback);
+        assert.deepEqual([value, errorCode, warn.mock.callCount()], [fallback, "PARSE_ERROR", 1]);
+        assert.match(errorMessage, /ewflag and dwflag/);
+      }
+      await db.dwflag(`${prefix}sale`).disable();
+      assert.equal(await flags.getBooleanValue("sale", true), false);
+    });
+  }
+
+  await t.test("evaluates at once without a watch", async () => {
+    await db.lwwregister("flags/early").set(true);
+    OpenFeature.setProvider(new DayflyProvider(db, { watch: false }));
+    assert.equal(await OpenFeature.getClient().getBooleanValue("early", false), true);
   });
 
   for (const count of [1, 1001]) {
@@ -122,4 +144,63 @@ test("the OpenFeature provider", async (t) => {
     await eventually(() => assert.deepEqual([watching.providerStatus, late.providerStatus], ["READY", "READY"]));
     await OpenFeature.close();
   });
+});
+
+test("a provider that the server rejects", async (t) => {
+  const { url } = await up(t, "--replicas", "1", "--token-keys", TOKEN_KEYS);
+  const valid = makeToken("--may", "read,write,watch");
+  await new Dayfly(url, { ...LONG_TIMEOUTS, token: valid }).lwwregister("flags/sale").set(true);
+  t.mock.method(console, "warn", () => {});
+  t.after(() => OpenFeature.close());
+  const use = (url, token, watch) =>
+    OpenFeature.setProviderAndWait(new DayflyProvider(new Dayfly(url, { ...LONG_TIMEOUTS, token }), { watch }));
+  const flags = OpenFeature.getClient();
+  const website = await serve(t, (_, response) => response.end("<html>"));
+
+  await t.test("starts without a watch while the database is overloaded or bootstrapping", async () => {
+    const headers = { "dayfly-replica": "a", "dayfly-complete": "false" };
+    for (const status of [429, 200]) {
+      const db = new Dayfly(await serve(t, (_, response) => response.writeHead(status, headers).end('{"keys":[]}')));
+      await OpenFeature.setProviderAndWait(new DayflyProvider(db, { watch: false, deadlineMs: 1000 }));
+      assert.equal(flags.providerStatus, "READY");
+    }
+  });
+
+  for (const watch of [true, false]) {
+    await t.test(`fails its initialization, with watch: ${watch}`, async () => {
+      for (const [base, token, code] of [
+        [url, undefined, "no_token"],
+        [url, "wrong", "bad_token"],
+        [url, "not a token", "bad_token"],
+        [url, () => Promise.reject(new Error("no secret")), "no_token"],
+        [url, makeToken("--may", "read,watch", "--prefix", "other/"), "forbidden"],
+        [url, makeToken("--may", "write"), "forbidden"],
+        [`${url}/wrong`, valid, "no_such_path"],
+        [website, valid, "bad_answer"],
+      ]) {
+        await assert.rejects(use(base, token, watch), { code });
+        assert.equal(flags.providerStatus, "ERROR", code);
+      }
+    });
+
+    await t.test(`reports a later rejection and recovers, with watch: ${watch}`, async () => {
+      // Without the right to watch, no stream outlives the change of the token.
+      const readOnly = makeToken("--may", "read");
+      let token = readOnly;
+      await use(url, () => token, watch);
+      for (const [next, reason, status] of [
+        [readOnly, "STATIC", "READY"],
+        ["wrong", "STALE", "ERROR"],
+        [readOnly, "STATIC", "READY"],
+      ]) {
+        token = next;
+        await eventually(async () => {
+          const details = await flags.getBooleanDetails("sale", false);
+          assert.deepEqual([details.value, details.reason, flags.providerStatus], [true, reason, status]);
+        });
+      }
+      assert.equal((await flags.getBooleanDetails("x".repeat(2000), false)).errorCode, "GENERAL");
+      assert.equal(flags.providerStatus, "READY");
+    });
+  }
 });

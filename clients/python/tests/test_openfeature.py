@@ -2,15 +2,17 @@
 
 import asyncio
 import json
+import subprocess
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from queue import SimpleQueue
 
 import httpx
 import pytest
 from guides import ROOT, run_guide
-from nodes import TEST_TIMEOUT, serve, wait_for
+from nodes import TEST_TIMEOUT, serve, variable, wait_for
 from openfeature import api
 from openfeature.client import OpenFeatureClient
 from openfeature.evaluation_context import EvaluationContext
@@ -23,6 +25,7 @@ from dayfly import Client, op
 from dayfly.openfeature import DayflyProvider
 
 KINDS = {bool: "boolean", str: "string", int: "integer", float: "float", list: "object", dict: "object"}
+TOKEN_KEYS = ("--token-keys", "test:hs256:" + "made-up-" * 4)
 
 
 def is_watching() -> bool:
@@ -125,6 +128,78 @@ def test_flags_outlast_an_outage(flags: OpenFeatureClient, tmp_path: Path, watch
     with serve(*command, listen=server.url.removeprefix("http://")), db:
         wait_for(lambda: not is_stale())
         wait_for(lambda: api.get_client("late").get_provider_status() == ProviderStatus.READY)
+        assert flags.get_provider_status() == ProviderStatus.READY
+        api.shutdown()
+
+
+@pytest.mark.parametrize("watch", [True, False])
+def test_keys_that_disagree_are_an_error(
+    db: Client, flags: OpenFeatureClient, caplog: pytest.LogCaptureFixture, watch: bool
+) -> None:
+    prefix = f"twins-{watch}/"
+    api.set_provider_and_wait(DayflyProvider(db, prefix=prefix, watch=watch))
+    db.batch([op.dwflag(f"{prefix}sale").enable(), op.ewflag(f"{prefix}sale").disable()])
+    for default in (True, False):
+        details = flags.get_boolean_details("sale", default)
+        assert (details.value, details.error_code) == (default, ErrorCode.PARSE_ERROR)
+    assert sum("returns its default: it exists as ewflag and dwflag" in line for line in caplog.messages) == 1
+    db.dwflag(f"{prefix}sale").disable()
+    assert not flags.get_boolean_value("sale", True)
+
+
+def make_token(*arguments: str) -> str:
+    command = [variable("DAYFLY"), "token", "make", *TOKEN_KEYS, *arguments]
+    return subprocess.check_output(command, text=True).strip()
+
+
+@pytest.fixture(scope="module")
+def guarded_url() -> Iterator[str]:
+    with serve("up", "--replicas", "1", *TOKEN_KEYS) as server:
+        with Client(server.url, token=make_token("--may", "read,write"), deadline=TEST_TIMEOUT) as db:
+            db.lwwregister("flags/sale").set(True)
+        yield server.url
+
+
+@pytest.mark.parametrize("watch", [True, False])
+def test_a_rejection_fails_the_initialization(guarded_url: str, flags: OpenFeatureClient, watch: bool) -> None:
+    for path, token, code in [
+        ("", None, "no_token"),
+        ("", "wrong", "bad_token"),
+        ("", make_token("--may", "read,watch", "--prefix", "other/"), "forbidden"),
+        ("", make_token("--may", "write"), "forbidden"),
+        ("/wrong", make_token("--may", "read,watch"), "no_such_path"),
+    ]:
+        with Client(guarded_url + path, token=token, deadline=TEST_TIMEOUT) as db:
+            with pytest.raises(GeneralError, match=code):
+                api.set_provider_and_wait(DayflyProvider(db, watch=watch))
+            assert flags.get_provider_status() == ProviderStatus.ERROR
+            api.clear_providers()
+
+
+@pytest.mark.parametrize(("status", "expected"), [(200, "ERROR"), (404, "ERROR"), (429, "READY"), (502, "READY")])
+def test_a_wrong_server_is_not_an_outage(flags: OpenFeatureClient, status: int, expected: str) -> None:
+    transport = httpx.MockTransport(lambda _: httpx.Response(status, text="<html>"))
+    with httpx.Client(transport=transport) as http, suppress(GeneralError):
+        api.set_provider_and_wait(DayflyProvider(Client("http://127.0.0.1:1", http=http, deadline=1), watch=False))
+    assert flags.get_provider_status() == ProviderStatus[expected]
+
+
+@pytest.mark.parametrize("watch", [True, False])
+def test_a_later_rejection_is_an_error_until_it_ends(guarded_url: str, flags: OpenFeatureClient, watch: bool) -> None:
+    def shows(reason: Reason, status: ProviderStatus) -> bool:
+        details = flags.get_boolean_details("sale", False)
+        return (details.value, details.reason, flags.get_provider_status()) == (True, reason, status)
+
+    # Without the right to watch, no stream outlives the change of the token.
+    token = valid = make_token("--may", "read")
+    with Client(guarded_url, token=lambda: token, deadline=TEST_TIMEOUT) as db:
+        api.set_provider_and_wait(DayflyProvider(db, watch=watch))
+        assert shows(Reason.STATIC, ProviderStatus.READY)
+        token = "wrong"
+        wait_for(lambda: shows(Reason.STALE, ProviderStatus.ERROR))
+        token = valid
+        wait_for(lambda: shows(Reason.STATIC, ProviderStatus.READY))
+        assert flags.get_boolean_details("x" * 2000, False).error_code == ErrorCode.GENERAL
         assert flags.get_provider_status() == ProviderStatus.READY
         api.shutdown()
 

@@ -7,10 +7,10 @@ import copy
 import logging
 import os
 import threading
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import closing
 from dataclasses import dataclass, replace
-from typing import Literal
+from typing import Any, Literal
 
 from ._client import Client
 from ._cluster import Request
@@ -18,12 +18,13 @@ from ._errors import DayflyError, Unavailable
 from ._lock import LOCK
 from ._values import Fresh, Item, Page, to_item, to_json
 
-# If a name exists with several types, the first one wins.
 _FLAG_TYPES = ("lwwregister", "ewflag", "dwflag")
 # The pause between listings while a watch is rejected or cannot cover all flags.
 _POLL_SECONDS = 5
 # The same while the database is unreachable.
 _RECOVERY_SECONDS = 1
+# The statuses below 500 with which a gateway reports overload.
+_OVERLOAD_STATUSES = (408, 429)
 
 FlagStatus = Literal["ready", "stale", "error"]
 
@@ -36,7 +37,7 @@ class FlagListener:
 
 @dataclass(frozen=True)
 class StoredFlag:
-    # The JSON text, or None if the flag does not exist.
+    # The flag's values by their type as JSON text, or None if the flag does not exist.
     text: str | None
     is_stale: bool = False
 
@@ -47,9 +48,9 @@ class FlagSource:
         self._requester = replace(client._requester, is_lenient=True).with_fresh(fresh)
         self._watcher = _impatient(client)
         self._status: FlagStatus = "ready"
-        # The error of the first listing, if the database was unreachable.
-        self.failure: DayflyError | None = None
-        # The JSON text of each flag by its name, and the reads since then that differed from it.
+        # The error that fails the initialization.
+        self.failure: Exception | None = None
+        # The text of each flag by its name, and the reads since then that differed from it.
         self._listed: dict[str, str] | None = None
         self._last_read: dict[str, str | None] = {}
         # Once the client has written a flag, the names for which the listing has since agreed with a read.
@@ -69,11 +70,21 @@ class FlagSource:
         self._requester.cluster.write_observers[self._note_write] = self._prefix
         try:
             self._listed = self._texts(self._list())
-        except DayflyError as error:
-            self.failure = error if isinstance(error, Unavailable) else None
+        except Exception as error:
+            self.failure = error
         # The SDK itself reports the result of an initialization.
         self._status = "error" if self.failure else "ready"
         self._ensure_thread()
+
+    def check_access(self) -> None:
+        """Sets `failure` if the server denies access to the flags. An outage shows only in the evaluations."""
+        request = Request("GET", "/v1/keys", {"prefix": self._prefix, "limit": 1}, is_urgent=True)
+        self.failure = None
+        try:
+            self._watcher._mode.run(self._watcher._requester.send(request))
+        except Exception as error:
+            self.failure = None if _is_outage(error) else error
+        self._status = "error" if self.failure else "ready"
 
     def stop(self) -> None:
         stopped, self._stopped, self._live_pid = self._stopped, None, None
@@ -91,7 +102,9 @@ class FlagSource:
         try:
             text = self._read(name)
         except DayflyError as error:
-            self._note_failure(error)
+            # These errors are due to one flag's name or size.
+            if error.code not in ("bad_key", "answer_too_large"):
+                self._note_failure(error)
             if (text := self._last_read.get(name, listed.get(name))) is None:
                 raise
             return StoredFlag(text, is_stale=True)
@@ -107,14 +120,17 @@ class FlagSource:
     def _read(self, name: str) -> str | None:
         body = to_json([{"type": type, "key": self._prefix + name} for type in _FLAG_TYPES])
         response = self._client._mode.run(self._requester.send(Request("POST", "/v1/read", body=body, is_urgent=True)))
-        return next((to_json(item["value"]) for item in response.body["values"] if "value" in item), None)
+        values = {item["type"]: item["value"] for item in response.body["values"] if "value" in item}
+        return _to_text(values) if values else None
 
     def _note_write(self) -> None:
         self._verified = set()
 
     def _note_failure(self, error: Exception) -> None:
-        if isinstance(error, Unavailable):
-            self._set_status("error" if self._listed is None and not self._last_read else "stale", str(error))
+        """An outage passes by itself. A rejection needs an operator, so it is an error even with known flags."""
+        knows_flags = self._listed is not None or bool(self._last_read)
+        if not self._client._mode.is_closed:
+            self._set_status("stale" if _is_outage(error) and knows_flags else "error", str(error))
 
     def _set_status(self, status: FlagStatus, message: str | None = None) -> None:
         with LOCK:
@@ -177,8 +193,24 @@ class FlagSource:
             self._listener.changed(sorted(names))
 
     def _texts(self, items: Iterable[Item]) -> dict[str, str]:
-        flags = sorted((it for it in items if it.type in _FLAG_TYPES), key=lambda it: -_FLAG_TYPES.index(it.type))
-        return {flag.key.removeprefix(self._prefix): to_json(flag.value) for flag in flags}
+        flags: dict[str, dict[str, Any]] = {}
+        for item in items:
+            if item.type in _FLAG_TYPES:
+                flags.setdefault(item.key.removeprefix(self._prefix), {})[item.type] = item.value
+        return {name: _to_text(values) for name, values in flags.items()}
+
+
+def _to_text(values_by_type: Mapping[str, Any]) -> str:
+    return to_json({type: values_by_type[type] for type in _FLAG_TYPES if type in values_by_type})
+
+
+def _is_outage(error: Exception) -> bool:
+    """Returns whether the database is unreachable or failing, as opposed to rejecting the request."""
+    if not isinstance(error, DayflyError):
+        return False
+    if error.status is None:
+        return isinstance(error, Unavailable)
+    return error.status >= 500 or error.status in _OVERLOAD_STATUSES
 
 
 def _impatient(client: Client) -> Client:

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import logging
 import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -16,7 +17,7 @@ from openfeature.provider import AbstractProvider, FeatureProvider, Metadata
 
 from ._client import Client, check_integration
 from ._errors import DayflyError
-from ._flag_rules import evaluate
+from ._flag_rules import FlagConflict, agreed_value, evaluate
 from ._flag_source import FlagListener, FlagSource, FlagStatus
 from ._values import Fresh
 
@@ -45,6 +46,8 @@ class DayflyProvider(AbstractProvider):
         self._prefix, self._involves_lambda = prefix, _involves_lambda(client)
         self._is_watching = not self._involves_lambda if watch is None else watch
         self._source = FlagSource(client, prefix, fresh, FlagListener(self._report_changes, self._report_status))
+        # The flags whose conflict has been logged.
+        self._conflicts: set[str] = set()
 
     def get_metadata(self) -> Metadata:
         return Metadata("dayfly")
@@ -52,13 +55,15 @@ class DayflyProvider(AbstractProvider):
     def attach(self, on_emit: Callable[[FeatureProvider, ProviderEvent, ProviderEventDetails], None]) -> None:
         super().attach(on_emit)
         # The SDK may run `initialize` in a thread, and returns default values until it ends. After
-        # a fork it would never end, so the first listing is made here.
+        # a fork it would never end, so the first request is made here.
         if self._is_watching:
             self._source.stop()
             # A watch is not subject to a function's staleness bound. Without its option
             # `enable-threads`, uWSGI stops the watch between requests.
             has_threads = bool(getattr(sys.modules.get("uwsgi"), "has_threads", True))
             self._source.start(may_serve_watch=has_threads and not self._involves_lambda)
+        else:
+            self._source.check_access()
 
     def initialize(self, evaluation_context: EvaluationContext) -> None:
         if failure := self._source.failure:
@@ -133,8 +138,11 @@ class DayflyProvider(AbstractProvider):
         if stored.text is None:
             return failure(ErrorCode.FLAG_NOT_FOUND, f"there is no key {self._prefix + name!r}")
         try:
-            value, reason, variant = evaluate(name, json.loads(stored.text), None if id is None else str(id))
+            definition = agreed_value(json.loads(stored.text))
+            value, reason, variant = evaluate(name, definition, None if id is None else str(id))
         except ValueError as error:
+            if isinstance(error, FlagConflict):
+                self._warn_once(name, error)
             return failure(ErrorCode.PARSE_ERROR, error)
         # JavaScript does not distinguish 2 from 2.0.
         if float in kinds and type(value) is int:
@@ -145,6 +153,11 @@ class DayflyProvider(AbstractProvider):
             expected = " or ".join(kind.__name__ for kind in kinds)
             return failure(ErrorCode.TYPE_MISMATCH, f"expected {expected}, found {type(value).__name__}")
         return FlagResolutionDetails(value, reason=Reason.STALE if stored.is_stale else Reason(reason), variant=variant)
+
+    def _warn_once(self, name: str, conflict: FlagConflict) -> None:
+        if name not in self._conflicts:
+            logging.getLogger("dayfly").warning("the flag %r returns its default: %s", name, conflict)
+        self._conflicts.add(name)
 
     def _report_changes(self, names: list[str]) -> None:
         self.emit_provider_configuration_changed(ProviderEventDetails(flags_changed=names))
