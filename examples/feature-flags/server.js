@@ -9,10 +9,10 @@ const db = await connect(); // joins the cluster in DAYFLY_BROKER and DAYFLY_CLU
 async function route({ method, url = "" }) {
   const name = /^\/flags\/([\w-]{1,100})(?:\?|$)/.exec(url)?.[1];
   if (!name) return [404, { error: "use /flags/NAME" }];
-  const flag = db.dwflag(`flag/${name}`);
-  if (method === "GET") return [200, await flag.get()]; // reads this process's memory
-  if (method === "PUT") return [200, await flag.enable()];
-  if (method === "DELETE") return [200, await flag.disable()];
+  const flag = db.lwwregister(`flags/${name}`);
+  if (method === "GET") return [200, (await flag.get()) ?? false]; // reads this process's memory
+  if (method === "PUT") return [200, await flag.set(true)];
+  if (method === "DELETE") return [200, await flag.set(false)];
   return [405, { error: "use GET, PUT or DELETE" }];
 }
 

@@ -1,4 +1,4 @@
-"""A feature flag that running services watch. In a dwflag, disable wins over a concurrent enable."""
+"""A feature flag that running services watch."""
 
 import argparse
 import os
@@ -10,11 +10,11 @@ parser.add_argument("command", choices=["on", "off", "follow"])
 command = parser.parse_args().command
 
 with Client(os.environ.get("DAYFLY_URL", "http://127.0.0.1:8080").split(",")) as db:
-    flag = db.dwflag("flag/new-checkout")
+    flag = db.lwwregister("flags/new-checkout")
     if command == "on":
-        flag.enable()
+        flag.set(True)
     elif command == "off":
-        flag.disable()
+        flag.set(False)
     else:
         for enabled in flag.watch():
             print(f"the new checkout is {'on' if enabled else 'off'}", flush=True)

@@ -16,7 +16,7 @@ export default {
       const headers = { "retry-after": String(Math.ceil(retryAfterMs / 1000)) };
       return new Response("Too many requests\n", { status: 429, headers });
     }
-    const isSale = await db.ewflag("sale").get();
+    const isSale = (await db.lwwregister("flags/sale").get()) === true;
     return new Response(isSale ? "Everything is half price\n" : "Welcome\n");
   },
 };

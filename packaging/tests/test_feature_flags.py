@@ -54,10 +54,10 @@ class Database:
         return self._run("get", flag, "--wait=60")
 
     def write(self, flag: str, value: bool) -> object:
-        return self._run("update", flag, "enable" if value else "disable")
+        return self._run("update", flag, "set", json.dumps(value))
 
-    def _run(self, command: str, flag: str, argument: str) -> object:
-        return json.loads(run(self.dayfly, command, "dwflag", f"flag/{flag}", argument, "--url", self.url))
+    def _run(self, command: str, flag: str, *arguments: str) -> object:
+        return json.loads(run(self.dayfly, command, "lwwregister", f"flags/{flag}", *arguments, "--url", self.url))
 
 
 Programs = dict[str, Application | Database]

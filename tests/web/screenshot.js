@@ -20,11 +20,11 @@ test("screenshot", async (t) => {
     await db.lwwregister(`session/${name}`).set({ theme: "dark" }, { expiresIn: 1800 * (at + 1) });
     await db.maxregister(`score/${name}`).set(310 * at);
   }
-  await db.dwflag("flag/new-checkout").enable();
+  await db.lwwregister("flags/new-checkout").set(true);
   await db.orset("online").add(["anna", "ben"]);
   await db.maxregister("score/anna").set(4200);
   await db.view("best-score").define({ from: { prefix: "score/" }, steps: [{ max: "/value" }] });
-  const write = [{ type: "ewflag", key: "flag/celebrate", enable: true }];
+  const write = [{ type: "lwwregister", key: "flags/celebrate", set: true }];
   await db.trigger("milestone").define({ when: { type: "gcounter", key: "visits", until: 1000 }, write });
   const page = await (await browse(t))(url, { viewport: { width: 1440, height: 900 } });
   await page.click("#views a");

@@ -23,11 +23,11 @@ def route(method: str, path: str) -> tuple[int, object]:
     match = re.fullmatch(r"/flags/([\w-]{1,100})", path, re.ASCII)
     if not match:
         return 404, {"error": "use /flags/NAME"}
-    flag = db.dwflag(f"flag/{match[1]}")
+    flag = db.lwwregister(f"flags/{match[1]}")
     if method == "GET":
-        return 200, flag.get()
+        return 200, flag.get() or False
     if method == "PUT":
-        return 200, flag.enable()
+        return 200, flag.set(True)
     if method == "DELETE":
-        return 200, flag.disable()
+        return 200, flag.set(False)
     return 405, {"error": "use GET, PUT or DELETE"}

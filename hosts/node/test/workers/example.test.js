@@ -36,7 +36,7 @@ test("the example, with the packed package", async (t) => {
     const { url } = await start(t, WRANGLER, args, { cwd, ready: /Ready on (http:[/\d.:]+)/, stop: "SIGTERM" });
     const visit = async () => (await (await fetch(url)).text()).trim();
     assert.equal(await visit(), "Welcome");
-    const enable = ["update", "ewflag", "sale", "enable", "--url", url];
+    const enable = ["update", "lwwregister", "flags/sale", "set", "true", "--url", url];
     assert.notEqual((await command(...enable)).code, 0);
     const { code, output } = await command(...enable, "--token", makeToken("--may", "read,write"));
     assert.equal(code, 0, output);
