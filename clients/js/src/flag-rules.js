@@ -3,20 +3,9 @@
 import { isObject } from "./handles.js";
 import { sha256 } from "./sha256.js";
 
-/** The data types that can hold a flag. */
+/** The data types that can hold a flag. If a name exists with several, the first one wins. */
 export const FLAG_TYPES = /** @type {const} */ (["lwwregister", "ewflag", "dwflag"]);
 const BUCKETS = 10_000;
-
-/** The keys of one flag disagree, so any choice among them would be a guess. */
-export class FlagConflict extends SyntaxError {}
-
-/** Returns the value of a flag's keys, given by their type. Throws a `FlagConflict` if they differ. */
-export function agreedValue(/** @type {Record<string, unknown>} */ valuesByType) {
-  const [first, ...others] = Object.values(valuesByType);
-  if (others.every((other) => other === first)) return first;
-  const types = Object.keys(valuesByType).join(" and ");
-  throw new FlagConflict(`it exists as ${types} with different values; delete all but one of these keys`);
-}
 
 /**
  * Returns the value with OpenFeature's reason and variant. Throws a `SyntaxError` if it is invalid.

@@ -3,7 +3,7 @@
 import { ErrorCode, OpenFeatureEventEmitter, ProviderEvents } from "@openfeature/server-sdk";
 import { URLS } from "./database.js";
 import { checkOptions, checkStore } from "./error.js";
-import { agreedValue, evaluate, FlagConflict } from "./flag-rules.js";
+import { evaluate } from "./flag-rules.js";
 import { FlagSource } from "./flag-source.js";
 import { checkFresh, FRESH } from "./fresh.js";
 import { isEdgeRuntime } from "./platform.js";
@@ -90,19 +90,24 @@ export class DayflyProvider {
       const { text, isStale } = await this.#source.get(name);
       if (text === undefined) return failure(ErrorCode.FLAG_NOT_FOUND, `there is no key "${this.#prefix + name}"`);
       // OpenFeature's values are plain JSON, without bigints or JsonNumbers.
-      const result = evaluate(name, agreedValue(JSON.parse(text)), String(id));
+      const result = evaluate(name, this.#definitionOf(name, JSON.parse(text)), String(id));
       if (isStale) result.reason = "STALE";
       const found = result.value === null ? "null" : typeof result.value;
       return found === kind ? result : failure(ErrorCode.TYPE_MISMATCH, `expected ${kind}, found ${found}`);
     } catch (error) {
-      if (error instanceof FlagConflict) this.#warnOnce(name, error);
       return failure(error instanceof SyntaxError ? ErrorCode.PARSE_ERROR : ErrorCode.GENERAL, error.message);
     }
   }
 
-  #warnOnce(/** @type {string} */ name, /** @type {FlagConflict} */ conflict) {
-    if (!this.#conflicts.has(name)) console.warn(`dayfly: the flag "${name}" returns its default: ${conflict.message}`);
-    this.#conflicts.add(name);
+  /** Returns the value of the flag's first key, and warns once if another key has a different one. */
+  #definitionOf(/** @type {string} */ name, /** @type {Record<string, unknown>} */ valuesByType) {
+    const [types, values] = [Object.keys(valuesByType), Object.values(valuesByType)];
+    if (values.some((value) => value !== values[0]) && !this.#conflicts.has(name)) {
+      this.#conflicts.add(name);
+      const conflict = `exists as ${types.join(" and ")} with different values, of which the first applies`;
+      console.warn(`dayfly: the flag "${name}" ${conflict}; delete all but one of these keys`);
+    }
+    return values[0];
   }
 }
 

@@ -53,18 +53,15 @@ test("the OpenFeature provider", async (t) => {
   });
 
   for (const watch of [true, false]) {
-    await t.test(`does not choose between keys that disagree, with watch: ${watch}`, async (t) => {
+    await t.test(`warns once about keys that disagree, with watch: ${watch}`, async (t) => {
       const [warn, prefix] = [t.mock.method(console, "warn", () => {}), `twins-${watch}/`];
       const flags = await use({ watch, prefix });
       await db.dwflag(`${prefix}sale`).enable();
       await db.ewflag(`${prefix}sale`).disable();
       for (const fallback of [true, false]) {
-        const { value, errorCode, errorMessage } = await flags.getBooleanDetails("sale", fallback);
-        assert.deepEqual([value, errorCode, warn.mock.callCount()], [fallback, "PARSE_ERROR", 1]);
-        assert.match(errorMessage, /ewflag and dwflag/);
+        assert.deepEqual([await flags.getBooleanValue("sale", fallback), warn.mock.callCount()], [false, 1]);
       }
-      await db.dwflag(`${prefix}sale`).disable();
-      assert.equal(await flags.getBooleanValue("sale", true), false);
+      assert.match(warn.mock.calls[0].arguments[0], /ewflag and dwflag/);
     });
   }
 

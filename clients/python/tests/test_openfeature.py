@@ -133,18 +133,14 @@ def test_flags_outlast_an_outage(flags: OpenFeatureClient, tmp_path: Path, watch
 
 
 @pytest.mark.parametrize("watch", [True, False])
-def test_keys_that_disagree_are_an_error(
+def test_keys_that_disagree_are_logged_once(
     db: Client, flags: OpenFeatureClient, caplog: pytest.LogCaptureFixture, watch: bool
 ) -> None:
     prefix = f"twins-{watch}/"
     api.set_provider_and_wait(DayflyProvider(db, prefix=prefix, watch=watch))
     db.batch([op.dwflag(f"{prefix}sale").enable(), op.ewflag(f"{prefix}sale").disable()])
-    for default in (True, False):
-        details = flags.get_boolean_details("sale", default)
-        assert (details.value, details.error_code) == (default, ErrorCode.PARSE_ERROR)
-    assert sum("returns its default: it exists as ewflag and dwflag" in line for line in caplog.messages) == 1
-    db.dwflag(f"{prefix}sale").disable()
-    assert not flags.get_boolean_value("sale", True)
+    assert [flags.get_boolean_value("sale", default) for default in (True, False)] == [False, False]
+    assert sum("exists as ewflag and dwflag" in line for line in caplog.messages) == 1
 
 
 def make_token(*arguments: str) -> str:

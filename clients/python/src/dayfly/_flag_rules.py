@@ -13,20 +13,6 @@ class Resolution(NamedTuple):
     variant: str = "default"
 
 
-class FlagConflict(ValueError):
-    """The keys of one flag disagree, so any choice among them would be a guess."""
-
-
-def agreed_value(values_by_type: dict[str, object]) -> object:
-    """Returns the value of a flag's keys, or raises `FlagConflict` if they differ."""
-    first, *others = values_by_type.values()
-    # All but the first are booleans, and `==` would take 1 for True.
-    if all(other is first for other in others):
-        return first
-    types = " and ".join(values_by_type)
-    raise FlagConflict(f"it exists as {types} with different values; delete all but one of these keys")
-
-
 def evaluate(name: str, stored: Any, targeting_key: str | None) -> Resolution:
     """Raises ValueError for an invalid definition."""
     if not (isinstance(stored, dict) and "value" in stored):

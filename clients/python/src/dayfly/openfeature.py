@@ -17,7 +17,7 @@ from openfeature.provider import AbstractProvider, FeatureProvider, Metadata
 
 from ._client import Client, check_integration
 from ._errors import DayflyError
-from ._flag_rules import FlagConflict, agreed_value, evaluate
+from ._flag_rules import evaluate
 from ._flag_source import FlagListener, FlagSource, FlagStatus
 from ._values import Fresh
 
@@ -138,11 +138,9 @@ class DayflyProvider(AbstractProvider):
         if stored.text is None:
             return failure(ErrorCode.FLAG_NOT_FOUND, f"there is no key {self._prefix + name!r}")
         try:
-            definition = agreed_value(json.loads(stored.text))
+            definition = self._definition_of(name, json.loads(stored.text))
             value, reason, variant = evaluate(name, definition, None if id is None else str(id))
         except ValueError as error:
-            if isinstance(error, FlagConflict):
-                self._warn_once(name, error)
             return failure(ErrorCode.PARSE_ERROR, error)
         # JavaScript does not distinguish 2 from 2.0.
         if float in kinds and type(value) is int:
@@ -154,10 +152,15 @@ class DayflyProvider(AbstractProvider):
             return failure(ErrorCode.TYPE_MISMATCH, f"expected {expected}, found {type(value).__name__}")
         return FlagResolutionDetails(value, reason=Reason.STALE if stored.is_stale else Reason(reason), variant=variant)
 
-    def _warn_once(self, name: str, conflict: FlagConflict) -> None:
-        if name not in self._conflicts:
-            logging.getLogger("dayfly").warning("the flag %r returns its default: %s", name, conflict)
-        self._conflicts.add(name)
+    def _definition_of(self, name: str, values_by_type: dict[str, object]) -> object:
+        """Returns the value of the flag's first key, and warns once if another key has a different one."""
+        first, *others = values_by_type.values()
+        # All but the first are booleans, and `==` would take 1 for True.
+        if any(other is not first for other in others) and name not in self._conflicts:
+            self._conflicts.add(name)
+            conflict = f"exists as {' and '.join(values_by_type)} with different values, of which the first applies"
+            logging.getLogger("dayfly").warning("the flag %r %s; delete all but one of these keys", name, conflict)
+        return first
 
     def _report_changes(self, names: list[str]) -> None:
         self.emit_provider_configuration_changed(ProviderEventDetails(flags_changed=names))
