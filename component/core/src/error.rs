@@ -119,6 +119,8 @@ pub enum RequestError {
     KeyOutdated,
     /// The write needs a format that a member cannot decode. Holds that member's name.
     NeedsUpgrade(String),
+    /// The named member is running, and too old to share a cluster with this release.
+    MemberTooOld(String),
     /// One operation's payload is too large.
     PayloadTooLarge,
     /// The operations of one request exceed a limit.
@@ -184,7 +186,7 @@ impl RequestError {
             Self::BrokenView(_) => (409, "broken_view"),
             Self::ViewTooLarge => (507, "view_too_large"),
             Self::AlreadySet(_) => (409, "already_set"),
-            Self::NeedsUpgrade(_) => (409, "needs_upgrade"),
+            Self::NeedsUpgrade(_) | Self::MemberTooOld(_) => (409, "needs_upgrade"),
             Self::PayloadTooLarge => (413, "payload_too_large"),
             Self::BatchTooLarge(_) => (413, "batch_too_large"),
             Self::BodyTooLarge => (413, "body_too_large"),
@@ -277,6 +279,10 @@ impl RequestError {
                 "this request needs a feature that every member must support, but {members} runs an \
                     earlier version; upgrade it, or wait until it leaves the cluster or its membership \
                     expires"
+            ),
+            Self::MemberTooOld(member) => format!(
+                "{member} runs a release before 0.1.1, which cannot read the writes of this one; stop it, or \
+                    upgrade the cluster one release at a time"
             ),
             Self::KeyReused => {
                 "this idempotency-key was used for a different request; use a new key for each request".into()

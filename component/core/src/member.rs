@@ -398,6 +398,13 @@ impl Members {
         }
     }
 
+    /// Like [`Self::member_lacking`], but only for members that are awake.
+    pub fn running_member_lacking(&self, formats: Formats, now: Timestamp) -> Option<&str> {
+        self.member_lacking(formats, now)?;
+        let mut running = self.current(now).filter(|(_, member)| self.presence(*member, now) == MemberPresence::Awake);
+        running.find(|(_, member)| Formats::of_host(member.host).1 < formats).map(|(name, _)| name)
+    }
+
     /// Returns the name of a member, if any, that has disabled folding or does not support it.
     pub fn member_blocking_folding(&self, now: Timestamp) -> Option<&str> {
         self.find_by_host(|host| !Formats::allows_folding(host), now)

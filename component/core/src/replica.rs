@@ -255,6 +255,7 @@ impl Replica {
 
     /// Prepares for a freeze: marks the replica as no longer running and sends all pending frames.
     pub fn suspend(&mut self, turn: &mut Turn<'_>) -> Effects {
+        self.collector.note_suspended();
         self.begin(turn);
         self.calls.suspended_at.get_or_insert(turn.now);
         self.send_pending(turn);

@@ -52,36 +52,51 @@ fn replicas_with_one_name_and_start_time_join_each_others_writes() {
     }
 }
 
-#[test]
-fn view_order_is_rejected_while_a_member_cannot_parse_it() {
+/// A time at which a member that was last heard from at the start counts as frozen.
+const FROZEN_MS: u64 = 120_000;
+
+fn beside_member_of_format_6() -> SteppedReplica {
     let (mut subject, mut earlier) = (SteppedReplica::start("it", 32, 1), SteppedReplica::start("old", 32, 2));
     let mut announcement =
         earlier.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 10_000), turn)).frames.remove(0).body;
     let host = announcement.windows(7).position(|part| part == b"native+").expect("the frame names its host");
     announcement[host + 7] = b'6';
     subject.call(1, |replica, turn| replica.receive(&[announcement], turn));
+    subject
+}
+
+#[test]
+fn writes_are_rejected_while_a_member_below_format_7_runs() {
+    let mut subject = beside_member_of_format_6();
+    let rejected = subject.request(2, "POST", "/v1/data/gcounter/k", r#"{"increment":1}"#);
+    let text = String::from_utf8_lossy(&rejected.body).into_owned();
+    assert!(rejected.status == 409 && text.contains("needs_upgrade") && text.contains("old"), "{text}");
+    assert_eq!(subject.request(3, "GET", "/v1/data/gcounter/k", "").status, 404);
+}
+
+#[test]
+fn view_order_is_rejected_while_a_member_cannot_parse_it() {
+    let mut subject = beside_member_of_format_6();
     for (option, status) in [("", 204), (r#","order":"asc""#, 409), (r#","order":"desc""#, 409)] {
         let inner = format!(r#"{{"from":{{"prefix":""}},"steps":[{{"top":1,"by":""{option}}}]}}"#);
         let outer = format!(r#"{{"from":{{"prefix":""}},"steps":[{{"union":{inner}}}]}}"#);
-        assert_eq!([inner, outer].map(|view| subject.request(2, "PUT", "/v1/views/v", &view).status), [status; 2]);
+        assert_eq!(
+            [inner, outer].map(|view| subject.request(FROZEN_MS, "PUT", "/v1/views/v", &view).status),
+            [status; 2]
+        );
     }
 }
 
 #[test]
 fn expire_and_ttl_if_none_need_member_format_7() {
-    let (mut subject, mut earlier) = (SteppedReplica::start("it", 32, 1), SteppedReplica::start("old", 32, 2));
-    let mut announcement =
-        earlier.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 10_000), turn)).frames.remove(0).body;
-    let host = announcement.windows(7).position(|part| part == b"native+").expect("the frame names its host");
-    announcement[host + 7] = b'6';
-    subject.call(1, |replica, turn| replica.receive(&[announcement], turn));
+    let mut subject = beside_member_of_format_6();
     for (body, status) in [
         (r#"{"fst":{"type":"gset","add":[1],"expires_in":9}}"#, 200),
         (r#"{"fst":{"type":"gset","add":[1],"expires_in":9,"ttl_if_none":true}}"#, 409),
         (r#"{"fst":{"type":"gset","expire":[1],"expires_in":9}}"#, 409),
         (r#"{"expire":true,"expires_in":9}"#, 409),
     ] {
-        assert_eq!(subject.request(2, "POST", "/v1/data/pair/k", body).status, status, "{body}");
+        assert_eq!(subject.request(FROZEN_MS, "POST", "/v1/data/pair/k", body).status, status, "{body}");
     }
 }
 
@@ -97,10 +112,10 @@ fn new_features_are_rejected_while_old_member_exists() {
     announcement.splice(host..host + 9, *b"\x06native");
     subject.call(1, |replica, turn| replica.receive(&[announcement], turn));
     let with_ttl = r#"{"add":["a"],"expires_in":60}"#;
-    let rejected = subject.request(2, "POST", "/v1/data/orset/k", with_ttl);
+    let rejected = subject.request(FROZEN_MS, "POST", "/v1/data/orset/k", with_ttl);
     let text = String::from_utf8_lossy(&rejected.body).into_owned();
     assert!(rejected.status == 409 && text.contains("needs_upgrade") && text.contains("old"), "{text}");
-    assert_eq!(subject.request(3, "POST", "/v1/data/ivar/k", r#"{"set":1}"#).status, 409);
+    assert_eq!(subject.request(FROZEN_MS, "POST", "/v1/data/ivar/k", r#"{"set":1}"#).status, 409);
     let idempotent = Request {
         method: "POST".into(),
         path: "/v1/data/gcounter/k".into(),
@@ -109,23 +124,23 @@ fn new_features_are_rejected_while_old_member_exists() {
         ..Request::default()
     };
     assert_eq!(
-        subject.call(4, |replica, turn| replica.invoke(&idempotent, turn)).status,
+        subject.call(FROZEN_MS, |replica, turn| replica.invoke(&idempotent, turn)).status,
         409,
         "old members cannot deduplicate"
     );
     assert_eq!(
-        subject.request(4, "POST", "/v1/data/orset/k", r#"{"add":["a"]}"#).status,
+        subject.request(FROZEN_MS, "POST", "/v1/data/orset/k", r#"{"add":["a"]}"#).status,
         200,
         "other writes still work"
     );
     let status: serde_json::Value =
-        serde_json::from_slice(&subject.request(4, "GET", "/v1/status", "").body).expect("the status is JSON");
+        serde_json::from_slice(&subject.request(FROZEN_MS, "GET", "/v1/status", "").body).expect("the status is JSON");
     assert!(status["folding"]["waits_for"] == "member" && status["folding"]["member"] == "old", "{status}");
     // Simulate upgrading the old member by delivering a frame that still has the feature version
     // suffix. All members can now decode TTLs, so a write with a TTL must be accepted.
-    let woken = earlier.call(5, |replica, turn| replica.wake(Timestamp(BEGIN + 20_000), turn));
-    subject.call(6, |replica, turn| replica.receive(&bodies(&woken), turn));
-    assert_eq!(subject.request(7, "POST", "/v1/data/orset/k", with_ttl).status, 200);
+    let woken = earlier.call(FROZEN_MS, |replica, turn| replica.wake(Timestamp(BEGIN + FROZEN_MS + 20_000), turn));
+    subject.call(FROZEN_MS, |replica, turn| replica.receive(&bodies(&woken), turn));
+    assert_eq!(subject.request(FROZEN_MS, "POST", "/v1/data/orset/k", with_ttl).status, 200);
 }
 
 #[test]

@@ -69,6 +69,9 @@ impl SimCluster<'_> {
     /// to the oracle.
     pub(super) fn apply_observed_effects(&mut self, id: SimNodeId, effects: &Effects) -> Result<()> {
         self.trace.effects(effects);
+        if !effects.frames.is_empty() {
+            self.check_dot_limit(id)?;
+        }
         self.with_oracle(id, |oracle, context| oracle.finish_call(context, effects))?;
         let node = &mut self.nodes[id.0];
         if self.plan.checks_contract {

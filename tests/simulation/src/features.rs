@@ -4,8 +4,8 @@
 //! and the faults. The model sees only requests, responses and the injected faults. It cannot know
 //! exactly which writes a replica has, so it tracks those that the replica must have and those that
 //! it may have (`knowledge`). From these it derives whether each write must, may or must not show
-//! in a read (`item`, `expiry`), and compares that with the value (`reading`). Every write has a
-//! distinct value, so a read reveals which writes it contains.
+//! in a read (`item`, `generations`, `expiry`), and compares that with the value (`reading`). Every
+//! write has a distinct value, so a read reveals which writes it contains.
 //! Further keys test `expire`, `ttl_if_none` and whole-key TTLs under the same faults (`renewals`).
 //!
 //! Acknowledged writes always survive here: a replica is stopped only if another has its state.
@@ -17,6 +17,7 @@ mod entries;
 mod expiry;
 mod export;
 mod faults;
+mod generations;
 mod item;
 mod key;
 mod knowledge;

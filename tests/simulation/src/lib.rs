@@ -10,6 +10,7 @@
 //! - `oracle.rs` compares each replica with the reference model (`model.rs`) after every call.
 //! - `contract.rs` checks each replica's effects against the contract in `wit/`.
 //! - `types.rs` and `value.rs` are the reference semantics of writes and reads.
+//! - `idle.rs` detects replicas that keep writing without requests.
 //! - `finish.rs` stops the faults and checks the final state.
 //!
 //! [`features`] runs a second workload on the same cluster, with all features at once, and checks
@@ -49,6 +50,7 @@ pub mod features;
 pub mod finish;
 pub mod generate;
 pub mod history;
+pub mod idle;
 pub mod instance;
 pub mod model;
 pub mod node;

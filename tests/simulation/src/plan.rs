@@ -83,6 +83,8 @@ pub struct SimPlan {
     pub transmits_shares: bool,
     /// Whether each node's effects are checked by its `ContractChecker`.
     pub checks_contract: bool,
+    /// The number of dots at a replica above which the run fails, if it has such a limit.
+    pub dots_max: Option<u64>,
     /// The configuration shared by all replicas.
     pub config: Config,
     /// Interval at which each replica sends its deltas directly to a few peers (its neighbours).
@@ -201,6 +203,7 @@ impl SimPlan {
             is_broker_ordered: false,
             transmits_shares: false,
             checks_contract: false,
+            dots_max: None,
         }
     }
 

@@ -63,13 +63,12 @@ fn killing_all_replicas_loses_no_acknowledged_write() {
     assert!(report.violations.is_empty(), "broken invariants: {:?}", report.violations.keys());
 }
 
-/// An increment that follows a deletion gets the deadline of a TTL that the deletion should have
-/// ended. Once this is fixed, require that the seed has no violation.
 #[test]
-fn known_fault_deleted_ttl_applies_in_seed_2000492() {
-    let report = durability::run_bucket_seeds(2_000_492..2_000_493);
-    println!("{report}");
-    assert!(report.violations.keys().eq([&durability::Invariant::DeletionEndsTtl]), "the known fault has changed");
+fn deleted_ttl_applies_only_through_a_value_that_survived() {
+    for seed in [280, 1_703, 2_000_492] {
+        let report = durability::run_bucket_seeds(seed..seed + 1);
+        assert!(report.violations.is_empty(), "{report}");
+    }
 }
 
 /// A cluster whose hosts read the log only when a test says so.

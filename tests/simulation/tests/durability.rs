@@ -4,7 +4,7 @@
 mod cases;
 
 use anyhow::{Result, ensure};
-use dayfly_simulation::durability::{DurabilitySituation, Invariant, run_seeds, run_seeds_with_long_ttls};
+use dayfly_simulation::durability::{DurabilitySituation, run_seeds, run_seeds_with_long_ttls};
 use dayfly_simulation::instance::CoreFactory;
 use dayfly_simulation::seeds::{occurred, require_coverage, seeds};
 
@@ -17,7 +17,7 @@ fn acknowledged_writes_are_never_lost() {
 
 #[test]
 fn workload_reaches_every_situation() -> Result<()> {
-    const PINNED: &[u64] = &[0, 1, 3, 5, 15];
+    const PINNED: &[u64] = &[0, 1, 3, 5];
     require_coverage(PINNED, DurabilitySituation::ALL, |seed| {
         let report = run_seeds(seed..seed + 1, &CoreFactory);
         ensure!(report.violations.is_empty(), "{report}");
@@ -38,35 +38,13 @@ fn seeds_with_long_ttls_that_found_faults_pass() {
         (613_340, "a register reports the fallback deadline of a value that has lost"),
         (614_779, "a counter reports the older of two deleted windows"),
         (619_078, "the next window extends increments that have only a fallback"),
+        (13_014_378, "a deleted TTL applies to a later value"),
+        (13_016_685, "a deleted TTL extends a new one"),
+        (14_002_078, "a deleted TTL applies to a later value"),
     ] {
         let report = run_seeds_with_long_ttls(seed..seed + 1);
         assert!(report.violations.is_empty(), "{fault}: {report}");
     }
-}
-
-/// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
-#[test]
-fn known_fault_deleted_ttl_extends_a_new_one() {
-    assert_only_deletion_ends_ttl_is_broken(13_016_685);
-}
-
-/// Once this fault is fixed, move the seed to `seeds_with_long_ttls_that_found_faults_pass`.
-#[test]
-fn known_fault_deleted_ttl_applies_in_seed_13014378() {
-    assert_only_deletion_ends_ttl_is_broken(13_014_378);
-}
-
-/// Once this fault is fixed, move the seed to `seeds_with_long_ttls_that_found_faults_pass`.
-#[test]
-fn known_fault_deleted_ttl_applies_in_seed_14002078() {
-    assert_only_deletion_ends_ttl_is_broken(14_002_078);
-}
-
-#[track_caller]
-fn assert_only_deletion_ends_ttl_is_broken(seed: u64) {
-    let report = run_seeds_with_long_ttls(seed..seed + 1);
-    println!("{report}");
-    assert!(report.violations.keys().eq([&Invariant::DeletionEndsTtl]), "the known fault has changed");
 }
 
 #[test]

@@ -245,6 +245,41 @@ fn fallback_whose_ttl_was_removed_is_not_written_again() {
     assert_seeds_pass(&[14_001_024, 14_002_964]);
 }
 
+#[test]
+fn merging_the_attempts_of_a_retry_leaves_each_value_its_ttl() {
+    assert_seeds_pass(&[64, 174, 988, 1026, 1027, 1250]);
+}
+
+#[test]
+fn request_does_not_restore_an_expired_value() {
+    assert_seeds_pass(&[281, 289, 638, 707, 1285, 1522, 1592]);
+}
+
+#[test]
+fn write_keeps_the_ttl_of_a_value_that_is_still_missing() {
+    assert_seeds_pass(&[316, 1358]);
+}
+
+#[test]
+fn collecting_a_cancelled_attempt_spares_the_other_one() {
+    assert_seeds_pass(&[101, 1123]);
+}
+
+#[test]
+fn whole_key_captures_a_total_that_replaced_the_listed_one() {
+    assert_seeds_pass(&[804, 2207, 2320, 2442]);
+}
+
+#[test]
+fn capture_does_not_apply_a_deadline_from_before_the_write() {
+    assert_seeds_pass(&[1471]);
+}
+
+#[test]
+fn expired_loser_does_not_shorten_the_ttl_of_a_later_write() {
+    assert_seeds_pass(&[332, 1452]);
+}
+
 /// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
 #[test]
 fn known_fault_folded_amounts_outlive_a_late_ttl() {
@@ -253,10 +288,14 @@ fn known_fault_folded_amounts_outlive_a_late_ttl() {
     assert_eq!(report.violations.len(), 1, "the known fault has changed");
 }
 
-/// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
 #[test]
-fn known_fault_expired_amounts_show_until_repair() {
-    let report = run_seeds(18_009_310..18_009_311, None);
+fn known_fault_observed_deletion_restores_a_captured_value() {
+    let report = run_seeds(2327..2328, None);
     println!("{report}");
     assert_eq!(report.violations.len(), 1, "the known fault has changed");
+}
+
+#[test]
+fn concurrent_first_ttls_of_a_counter_expire_separately() {
+    assert_seeds_pass(&[18_009_310]);
 }

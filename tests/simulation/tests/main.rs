@@ -17,6 +17,7 @@ mod notice;
 mod overlay;
 mod programs;
 mod random;
+mod renewed_logins;
 mod search;
 mod seeds;
 mod short_lived;

@@ -9,7 +9,12 @@
 use std::sync::atomic::Ordering;
 
 use anyhow::Result;
+use dayfly_core::http::Request;
+use dayfly_simulation::client::get_request;
+use dayfly_simulation::cluster::SimCluster;
 use dayfly_simulation::instance::RecyclingFactory;
+use dayfly_simulation::node::SimNodeId;
+use dayfly_simulation::plan::SimPlan;
 use dayfly_simulation::run::{run, run_all, run_twice};
 use dayfly_simulation::seeds::{env_number, occurred, require_coverage, seeds};
 
@@ -74,4 +79,38 @@ fn workload_reaches_every_situation() -> Result<()> {
 fn one_seed() {
     let seed = env_number("DAYFLY_SEED").expect("DAYFLY_SEED names a seed");
     println!("{:#?}", run_twice(seed, &RecyclingFactory::default()).expect("the seed holds"));
+}
+
+fn single_replica(dots_max: Option<u64>) -> Result<(SimCluster<'static>, SimNodeId)> {
+    let mut cluster = crate::cluster(SimPlan { folds: true, dots_max, ..SimPlan::fault_free() });
+    let node = crate::join(&mut cluster, "a", true);
+    cluster.run_for(500)?;
+    Ok((cluster, node))
+}
+
+fn increment(cluster: &mut SimCluster<'_>, node: SimNodeId) -> Result<()> {
+    let body = br#"{"increment":1}"#.to_vec();
+    cluster.query(node, &Request { method: "POST".into(), body, ..get_request("/v1/data/gcounter/k3") })?;
+    cluster.run_for(500)
+}
+
+#[test]
+fn idle_check_notices_a_write() -> Result<()> {
+    let (mut cluster, node) = single_replica(None)?;
+    increment(&mut cluster, node)?;
+    let written = cluster.written_dots();
+    cluster.run_for(5_000)?;
+    assert!(cluster.write_since(&written).is_none());
+    increment(&mut cluster, node)?;
+    assert_eq!(cluster.write_since(&written).and_then(|write| write.key_index()), Some(3));
+    Ok(())
+}
+
+#[test]
+fn run_fails_when_a_replica_exceeds_the_limit_on_dots() -> Result<()> {
+    let (mut cluster, node) = single_replica(Some(5))?;
+    increment(&mut cluster, node)?;
+    let error = (0..5).try_for_each(|_| increment(&mut cluster, node)).unwrap_err();
+    assert!(error.to_string().contains("dots"), "{error}");
+    Ok(())
 }

@@ -3,6 +3,10 @@
 //! Removals replicate, so a replica that collected an item without knowing that its TTL was
 //! extended would destroy it everywhere. A replica therefore waits for a grace period and drains
 //! its inbox before it collects.
+//!
+//! A renewed value keeps its first deadline, which may have passed days ago. No grace period protects
+//! it at a replica that has received only a part of the state. After the arrival of such an
+//! *overdue* deadline, a replica therefore compares its state with a peer's before it collects.
 
 use super::node::Node;
 use super::node::barrier::{BarrierMark, PROBE_MS};
@@ -35,6 +39,11 @@ pub struct Collector {
     /// Whether the replica has loaded a checkpoint. If so, a peer may have a newer one that extends
     /// some TTLs.
     has_loaded: bool,
+    /// Whether the replica has been suspended. It then runs in a function, whose checkpoint comes from
+    /// a store that all replicas write to.
+    has_suspended: bool,
+    /// When the last overdue deadline arrived, unless its renewals are known to have arrived too.
+    overdue_since: Option<Timestamp>,
 }
 
 impl Collector {
@@ -51,6 +60,11 @@ impl Collector {
     /// Notes that the replica has loaded a checkpoint.
     pub fn note_loaded(&mut self) {
         self.has_loaded = true;
+    }
+
+    /// Notes that the host has suspended the replica.
+    pub fn note_suspended(&mut self) {
+        self.has_suspended = true;
     }
 
     /// Advances the store's TTL clock and removes expired internal records (those for idempotency
@@ -108,10 +122,34 @@ impl Collector {
     fn await_backlog(&mut self, node: &mut Node, now: Timestamp) {
         let earliest = node.store.take_earliest_added_deadline();
         let is_late = |at: Timestamp| self.local_time(at).plus_ms(GRACE_MS - ROUND_MS) <= now;
-        if earliest.is_some_and(is_late) && !is_short_of_memory(node) {
-            self.waiting = None;
+        if !earliest.is_some_and(is_late) {
+            return;
+        }
+        (self.waiting, self.overdue_since) = (None, Some(now));
+        if !is_short_of_memory(node) {
             self.not_before = self.not_before.max(now.plus_ms(ROUND_MS));
         }
+    }
+
+    /// Returns whether overdue values must wait for a peer, because the state may be only a part of
+    /// the database. A replica that remains alone gives up after the retention, or to free memory.
+    fn awaits_peer(&self, node: &Node, now: Timestamp) -> bool {
+        self.overdue_since.is_some_and(|since| now.since_ms(since) < node.config.retention_ms)
+            && ((self.has_loaded && !self.has_suspended) || node.lacks_writes(now))
+            && !is_short_of_memory(node)
+    }
+
+    /// Begins the wait for the inbox, and for a comparison with the peers if a deadline is overdue.
+    fn begin_wait(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
+        if self.awaits_peer(node, turn.now) && node.members.awake_peers(&node.name, turn.now).next().is_none() {
+            self.not_before = turn.now.plus_ms(GRACE_MS);
+            return;
+        }
+        if self.overdue_since.is_some() {
+            node.inbox_check.invalidate();
+        }
+        (self.waiting, self.is_in_progress) = (Some((node.barrier.mark(), turn.now)), false);
+        node.check_inbox(turn);
     }
 
     /// Begins, continues or completes the garbage collection of expired entries.
@@ -123,12 +161,14 @@ impl Collector {
         self.await_backlog(node, turn.now);
         let is_due = self.collection_due(node, turn.now).is_some_and(|at| at <= turn.now);
         if is_due && !self.is_waiting() {
-            self.waiting = Some((node.barrier.mark(), turn.now));
-            self.is_in_progress = false;
-            return node.check_inbox(turn);
+            return self.begin_wait(node, turn);
         }
         let Some((mark, began)) = self.waiting else { return };
-        let has_drained = node.barrier.has_passed(mark) && node.can_decide();
+        let check = &node.inbox_check;
+        if check.is_verified_by_peer() || (check.is_verified() && !self.awaits_peer(node, turn.now)) {
+            self.overdue_since = None;
+        }
+        let has_drained = node.barrier.has_passed(mark) && node.can_decide() && self.overdue_since.is_none();
         let is_sure = has_drained && (node.inbox_check.is_verified() || is_short_of_memory(node));
         if !is_sure && !is_due {
             return;

@@ -93,6 +93,14 @@ impl Store {
         (record != *first).then_some(*stamp)
     }
 
+    /// If `entry` cancels a duplicate increment, returns the record of that attempt. Collection removes
+    /// them together, or it would be taken for a deletion, which applies to the other attempts too.
+    pub(super) fn record_cancelled_by(&self, entry: super::EntryRef) -> Option<Dot> {
+        let is_repeat = self.cell_of(entry).leaf == DataType::Repeat;
+        let repeat = is_repeat.then(|| Baseline::parse(self.payload(entry)).ok()).flatten()?;
+        self.retries.attempt_of(repeat.up_to).map(|(record, _)| record)
+    }
+
     /// Updates the retry index for an entry that was inserted, or removed if `is_removed` is set.
     #[inline]
     pub(super) fn note_for_retries(&mut self, cell: u32, (writer, seq): (u32, u64), payload: &[u8], is_removed: bool) {

@@ -20,11 +20,15 @@ pub enum Invariant {
     CompletenessReturns,
     /// A value that was written with a TTL expires by the latest deadline that anyone set.
     ValueExpires,
+    /// Once the replicas agree that a value has expired, it never returns.
+    ExpiryIsFinal,
     /// A counter whose writes all have `ttl_if_none` counts no increment older than the TTL.
     WindowIsExact,
     /// Renewing a TTL does not bring back a deleted value.
     LogoutHolds,
-    /// The replicas converge when the faults stop, and no call fails.
+    /// A cluster without requests stops writing, apart from folding.
+    IdleClusterStopsWriting,
+    /// The replicas converge when the faults stop, no call fails, and none writes without bound.
     Convergence,
 }
 
@@ -58,6 +62,8 @@ pub struct Operation {
     pub action: Action,
     pub attempts: Vec<Attempt>,
     pub acknowledged_at: Option<u64>,
+    /// When the replicas last agreed that the value had expired.
+    pub expired_at: Option<u64>,
 }
 
 /// What the TTLs in a key's requests apply to.
@@ -82,6 +88,11 @@ impl Operation {
     fn has_attempt_since(&self, time: u64) -> bool {
         self.attempts.last().is_some_and(|it| it.at >= time)
     }
+
+    /// Returns whether its value has expired for good. A later attempt may write it again.
+    fn stays_expired(&self) -> bool {
+        self.expired_at.is_some_and(|at| !self.has_attempt_since(at))
+    }
 }
 
 impl KeyHistory {
@@ -94,10 +105,14 @@ impl KeyHistory {
                     let is_window = self.ttl_scope == TtlScope::Window;
                     Some(if is_window { Invariant::WindowIsExact } else { Invariant::ValueExpires })
                 }
+                Action::Write(value) if read.values.contains(&value) && operation.stays_expired() => {
+                    Some(Invariant::ExpiryIsFinal)
+                }
                 _ if operation.acknowledged_at.is_none_or(|at| at > since) => None,
                 Action::Write(value) if !read.values.contains(&value) => self.blame_loss(operation, read, now),
                 Action::Write(_) => {
-                    read.deadline.filter(|at| self.has_ended(*at, operation)).map(|_| Invariant::DeletionEndsTtl)
+                    let is_deleted = |at: &u64| self.has_ended(*at, operation) && !self.shows_survivor(read, *at);
+                    read.deadline.filter(is_deleted).map(|_| Invariant::DeletionEndsTtl)
                 }
                 Action::Delete => self.is_undone(operation, read).then_some(Invariant::LogoutHolds),
                 Action::Expire => None,
@@ -105,6 +120,30 @@ impl KeyHistory {
             broken.map_or(Ok(()), |invariant| Err((invariant, index)))?;
         }
         Ok(())
+    }
+
+    /// Records the values that had a TTL and are missing from `read`, on which all replicas agree.
+    pub fn note_expired(&mut self, read: &Reading, now: u64) {
+        let mut attempts = self.operations.iter().flat_map(|it| &it.attempts);
+        let depends_on_clock =
+            attempts.any(|it| it.deadline.is_some_and(|at| (now..=now + self.skew_ms).contains(&at)));
+        // A register also omits a value that has merely lost to the one that it shows.
+        if depends_on_clock || (self.overwrites && !read.values.is_empty()) {
+            return;
+        }
+        for operation in &mut self.operations {
+            let is_missing = matches!(operation.action, Action::Write(value) if !read.values.contains(&value));
+            if is_missing && operation.attempts.iter().any(|it| it.after.deadline.is_some()) {
+                operation.expired_at = Some(now);
+            }
+        }
+    }
+
+    /// Returns whether `read` shows a value that was written under `deadline`. A value that
+    /// survives a deletion keeps its TTL, which reads may report.
+    fn shows_survivor(&self, read: &Reading, deadline: u64) -> bool {
+        let writes = read.values.iter().filter_map(|value| self.writer_of(*value));
+        writes.flat_map(|it| &it.attempts).any(|it| it.after.deadline == Some(deadline))
     }
 
     /// Returns whether `write` had a TTL, and must have expired by `now`.
@@ -138,6 +177,7 @@ impl KeyHistory {
             || self.deletions().any(|it| it.has_attempt_since(written_at))
             || self.deletions().any(|it| it.has_attempt_since(on_any_clock) && self.has_deleted_successor(it, write))
             || passed.iter().any(|deadline| !self.has_ended(*deadline, write))
+            || passed.iter().any(|deadline| self.has_lost_to_survivor(write, *deadline, on_any_clock))
         {
             return None;
         }
@@ -149,6 +189,15 @@ impl KeyHistory {
         } else {
             Invariant::ValueSurvives
         })
+    }
+
+    /// Returns whether a concurrent write that was made `since` continued `deadline`. It survives
+    /// the deletion of that TTL and keeps it, and the register values that it beats expire with it.
+    fn has_lost_to_survivor(&self, write: &Operation, deadline: u64, since: u64) -> bool {
+        let has_seen_write = |it: &Attempt| it.before.values.iter().any(|value| write.action == Action::Write(*value));
+        let continues = |it: &Attempt| it.at >= since && it.after.deadline == Some(deadline) && !has_seen_write(it);
+        let mut writes = self.operations.iter().filter(|it| matches!(it.action, Action::Write(_)));
+        self.overwrites && writes.any(|it| it.attempts.iter().any(continues))
     }
 
     /// Returns whether `deletion` removed the value of a request that followed `write`. With two
@@ -193,7 +242,12 @@ mod tests {
         let operation = |&(action, at, is_acknowledged, deadline): &(Action, u64, bool, Option<u64>)| {
             let (before, after) = (Reading { values: Vec::new(), deadline }, Reading::default());
             let attempt = Attempt { at, deadline: deadline.filter(|_| action != Action::Delete), before, after };
-            Operation { action, attempts: vec![attempt], acknowledged_at: is_acknowledged.then_some(at) }
+            Operation {
+                action,
+                attempts: vec![attempt],
+                acknowledged_at: is_acknowledged.then_some(at),
+                expired_at: None,
+            }
         };
         KeyHistory {
             operations: steps.iter().map(operation).collect(),

@@ -26,6 +26,8 @@ const STEPS: usize = 90;
 /// The keys take turns, so that each has a short history and its requests conflict.
 const KEYS: usize = 6;
 const REPLICAS_MAX: usize = 4;
+/// Several times the dots that the requests of a run create.
+const DOTS_MAX: u64 = 10_000;
 /// How long a host waits for a confirm before it responds with `unconfirmed`.
 const CONFIRM_MS: u64 = 10_000;
 /// How long a client retries a request.
@@ -152,6 +154,7 @@ impl<'m> Run<'m> {
             plan.awake_ms = 300_000;
         }
         plan.config.bootstrap_ms = SERVED_MS;
+        plan.dots_max = Some(DOTS_MAX);
         let skew_ms = pick(&mut rng, &[0, 400, plan.config.skew_ms]);
         let key = |index| {
             let key = Key::draw(&mut rng, index);
@@ -213,11 +216,22 @@ impl<'m> Run<'m> {
             self.advance(pause_ms)?;
         }
         self.outlast_faults()?;
-        // Let every TTL pass.
-        self.advance(100_000)?;
-        self.converge()?;
+        self.stay_idle()?;
         self.crash_after_failed_publish()?;
         self.outlast_missing_writes()
+    }
+
+    /// Lets the TTLs pass without requests, and checks that the replicas write nothing meanwhile.
+    fn stay_idle(&mut self) -> Result<()> {
+        let written = self.cluster.written_dots();
+        // Look often, so that a report can name the entry before it is collected.
+        for _ in 0..10 {
+            self.advance(10_000)?;
+            if let Some(write) = self.cluster.write_since(&written) {
+                self.report_violation(Invariant::IdleClusterStopsWriting, write.key_index(), &format!("{write:?}"));
+            }
+        }
+        self.converge()
     }
 
     fn note(&mut self, key: Option<usize>, text: String) {
@@ -428,7 +442,12 @@ impl<'m> Run<'m> {
         let key = self.focus;
         let Some(drawn) = self.keys[key].0.draw_request(&mut self.rng) else { return Ok(()) };
         let operations = &mut self.keys[key].1.operations;
-        operations.push(Operation { action: drawn.action, attempts: Vec::new(), acknowledged_at: None });
+        operations.push(Operation {
+            action: drawn.action,
+            attempts: Vec::new(),
+            acknowledged_at: None,
+            expired_at: None,
+        });
         let operation = operations.len() - 1;
         self.attempt(index, Open { key, operation, drawn, began: now, retry_at: now, held: None }, node)
     }
@@ -493,16 +512,19 @@ impl<'m> Run<'m> {
     }
 
     /// Checks a replica against the operations that were acknowledged by `since`. A violation is
-    /// reported as `invariant`, if that is given.
+    /// reported as `invariant`, if that is given. If not, the replicas must have converged.
     fn check(&mut self, node: SimNodeId, since: u64, invariant: Option<Invariant>) -> Result<()> {
         for key in 0..KEYS {
             let mut read = self.read(node, key)?;
-            // A complete copy must have the values. The removal of a deleted TTL that has just
-            // returned may still be in transit, so deadlines are checked after convergence.
+            // A complete copy must have the values. Later changes to their TTLs may still be in
+            // transit, so deadlines are checked after convergence.
             read.deadline.take_if(|_| invariant == Some(Invariant::CompleteCopyIsWhole));
             if let Err((broken, index)) = self.keys[key].1.check(&read, since, self.cluster.now) {
                 let problem = format!("r{} reads {:?} despite #{index}", node.0, read.values);
                 self.report_violation(invariant.unwrap_or(broken), Some(key), &problem);
+            }
+            if invariant.is_none() {
+                self.keys[key].1.note_expired(&read, self.cluster.now);
             }
         }
         Ok(())

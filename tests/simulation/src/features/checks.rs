@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use dayfly_core::cell::DataType;
 use serde_json::{Value, json};
 
-use super::item::NEVER;
+use super::item::{ItemChecker, NEVER, WriteStates};
 use super::key::is_counter;
 use super::knowledge::EventSet;
 use super::reading::RADIX;
@@ -112,6 +112,8 @@ impl FeatureScenario<'_> {
             let has_removed_retry = states.removed.any(|write| checker.attempts(write).len() > 1);
             let has_old_ttl = (states.expired & item.ttls).any(|write| item.events[write].at < self.upgraded_at);
             let (leaf, outer) = (item.address.leaf, self.keys[key].data_type);
+            let absent = self.undecided_expiries(&checker, &states).filter(|it| checker.is_absent(&states, it, value));
+            self.items[index].agreed_expired |= absent;
             for data_type in [leaf].into_iter().chain((outer != leaf).then_some(outer)).filter(|_| is_exact) {
                 *self.report.exact_reads.entry(data_type.name()).or_default() += 1;
             }
@@ -122,6 +124,15 @@ impl FeatureScenario<'_> {
             self.report.count(Situation::ReadOfExpiredWrite, !states.expired.is_empty());
             self.report.count(Situation::ReadOfRemovedRetry, has_removed_retry);
         }
+    }
+
+    /// Returns the writes whose absence from a read would show that all replicas agree on their
+    /// expiry, because they have the same events and their clocks have passed the same deadlines.
+    pub fn undecided_expiries(&self, checker: &ItemChecker<'_>, states: &WriteStates) -> EventSet {
+        let (item, clocks) = (checker.item, self.cluster.now + 1..=self.cluster.now + self.limits.skew_ms);
+        let is_agreed = (item.settled & checker.known.must) == item.all()
+            && !item.ttls.any(|ttl| clocks.contains(&item.deadline(ttl)));
+        if is_agreed { states.may_be_expired - item.agreed_expired } else { EventSet::EMPTY }
     }
 
     /// Reports a violation for an item, unless one was already reported. Items that expired or were

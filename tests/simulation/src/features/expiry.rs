@@ -1,360 +1,277 @@
-//! Models the "TTLs" section of `docs/reference/guarantees.md`: when a write must have expired, and
-//! when it may have. "Rule N" refers to the numbered guarantees of that section.
+//! Models when each value expires: rules 4, 6, 7 and 8 of the "TTLs" section of
+//! `docs/internals/storage.md`. It builds on `generations`, and names events in the same way.
 //!
-//! Parameters such as `ttl` and `write` are indexes into the item's events. A TTL is identified by
-//! the write that set it.
+//! The model starts with every TTL that may be in a value's generations, and strikes out those that
+//! another has certainly overruled. The value may have expired once one of the rest has passed, and
+//! must have once all have.
 
 use dayfly_core::cell::DataType;
 
-use super::item::{ItemChecker, ItemEvent, NEVER};
+use super::item::{ItemChecker, NEVER};
 use super::key::is_counter;
-use super::knowledge::EventSet;
+use super::knowledge::{EventBounds, EventSet};
 
-/// Grace period after a deadline. A TTL extension that reaches the broker within this time
-/// preserves the whole value.
-const GRACE_MS: u64 = 15_000;
+/// How long after a deadline the replicas keep the expired entries.
+pub const GRACE_MS: u64 = 15_000;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Fate {
+    /// The TTLs that the value may follow.
+    ttls: EventSet,
+    /// Those, and the TTLs that were overruled so late that the value may have been collected.
+    threats: EventSet,
+}
+
+/// The TTLs of an item's values at one replica, indexed by event.
+pub struct Fates(Vec<Fate>);
+
+impl Fates {
+    /// Returns the TTLs that `write` may follow.
+    pub fn ttls(&self, write: usize) -> EventSet {
+        self.0[write].ttls
+    }
+}
 
 impl ItemChecker<'_> {
-    fn ttls(&self) -> EventSet {
-        self.item.ttls & self.known.may
+    /// Returns the writes that must have expired, and those that may have.
+    pub fn expired(&self) -> EventBounds {
+        if !self.item.ttls.intersects(self.known.may) {
+            return EventBounds::default();
+        }
+        let (fates, writes) = (self.fates(), self.writes());
+        // A replica whose clock is ahead may already have expired the value and written again.
+        let latest_clock = self.known.may.iter().map(|event| self.event(event).clock).fold(self.clock, u64::max);
+        let passed = |write: usize| fates.0[write].threats.filter(|ttl| self.item.deadline(ttl) <= latest_clock);
+        let may = writes.filter(|write| !passed(write).is_empty());
+        let must = writes.filter(|write| fates.ttls(write).all(|ttl| self.item.deadline(ttl) <= self.clock));
+        let may_lose = writes.filter(|write| may.any(|winner| self.may_end_with(write, winner, passed(winner))));
+        // A winner that has itself lost may be collected before its own deadline.
+        let must_lose =
+            may_lose.filter(|write| (must - may_lose).any(|winner| self.must_end_with(write, winner, &fates)));
+        let must = must | must_lose | self.agreed_expired();
+        EventBounds { must, may: must | may | may_lose }
     }
 
-    fn is_before_deadline(&self, event: usize, ttl: usize) -> bool {
-        self.event(event).clock < self.item.deadline(ttl)
+    /// Returns the writes that all replicas have agreed to be expired, if this one is among them.
+    pub fn agreed_expired(&self) -> EventSet {
+        if self.known.must.contains(self.item.settled) { self.item.agreed_expired } else { EventSet::EMPTY }
     }
 
-    /// Returns whether `event` may count as made before the deadline of `ttl`. This is possible
-    /// even if the clock of its replica was past the deadline, because the first replica to receive
-    /// both `event` and `ttl` may have a slower clock (TTL rule 6).
-    fn may_precede_deadline(&self, event: usize, ttl: usize) -> bool {
-        let ItemEvent { at, seen, .. } = self.event(event);
-        let is_under_ttl = |write| self.event(write).seen.may.has(ttl) && self.is_before_deadline(write, ttl);
-        let under_ttl = (self.item.writes & self.known.may).filter(is_under_ttl) | EventSet::of(ttl);
-        self.is_before_deadline(event, ttl) || (*at < self.item.deadline(ttl) && !seen.must.contains(under_ttl))
+    pub fn fates(&self) -> Fates {
+        let mut fates = vec![Fate::default(); self.item.events.len()];
+        self.writes().iter().for_each(|write| fates[write] = self.fate(write));
+        // An increment stays for as long as a running total that includes it. One with a TTL is
+        // only in the totals of its own generation, so it cannot become free.
+        for write in self.writes().iter().filter(|_| is_counter(self.item.address.leaf)) {
+            let has_ttl = self.has_own_deadline(write);
+            let inherited = if has_ttl { self.item.ttls } else { self.known.may };
+            for total in self.later_totals(write).filter(|it| !has_ttl || self.may_share(write, it)).iter() {
+                let Fate { ttls, threats } = fates[total];
+                fates[write].ttls |= ttls & inherited;
+                fates[write].threats |= threats & inherited;
+            }
+        }
+        Fates(fates)
     }
 
-    /// Returns whether `event` may count as made after the deadline of `ttl`. This is possible even
-    /// if the clock of its replica was before the deadline: a replica with a faster clock may
-    /// already have expired the value and written a new one, which `event` then saw (TTL rule 2).
-    fn may_follow_deadline(&self, event: usize, ttl: usize) -> bool {
-        let writes = (self.event(event).seen.may & self.item.writes) | EventSet::of(event);
-        writes.any(|write| !self.is_before_deadline(write, ttl))
+    /// Returns whether `write` was certainly made under a TTL (rule 2).
+    fn has_own_deadline(&self, write: usize) -> bool {
+        self.item.ttls.contains(self.placement(write).own)
     }
 
-    /// Returns whether each of the two TTLs was set before the other's deadline.
-    fn overlaps(&self, first: usize, second: usize) -> bool {
-        self.is_before_deadline(first, second) && self.is_before_deadline(second, first)
+    fn later_totals(&self, write: usize) -> EventSet {
+        let has_same_node = |other| self.event(other).node == self.event(write).node;
+        self.writes().filter(|it| it > write && has_same_node(it) && self.event(it).unexpired.may.has(write))
     }
 
-    /// Returns whether the TTL `winner` certainly takes precedence over `loser`. The TTL that was
-    /// set last wins, except in an `ivar` (a write-once register), where the first wins (TTL rule
-    /// 4).
-    fn outranks(&self, winner: usize, loser: usize) -> bool {
-        if self.item.address.leaf == DataType::IVar {
-            self.precedes(winner, loser)
-        } else {
-            self.precedes(loser, winner)
+    fn may_share(&self, event: usize, other: usize) -> bool {
+        self.placement(event).generations.intersects(self.placement(other).generations)
+    }
+
+    /// Returns the TTLs that may have been set last in the generations of `write` (rule 4).
+    fn fate(&self, write: usize) -> Fate {
+        let (event, own) = (self.event(write), self.placement(write).own);
+        let generations = self.generations_over(write);
+        let members = self.known.may.filter(|it| self.placement(it).generations.intersects(generations));
+        // A free value records no time, so a replica with a slower clock can still capture it.
+        let written_at = if self.has_own_deadline(write) { event.clock } else { event.at };
+        let mut ttls = own | (members & self.ttls()).filter(|ttl| written_at < self.item.deadline(ttl));
+        if self.has_own_deadline(write) {
+            ttls = ttls - self.overruled(ttls, own, members);
+        } else if self.ttls().any(|first| self.must_capture(first, write)) {
+            ttls = ttls & self.item.ttls;
+        }
+        ttls = ttls.filter(|ttl| !self.is_void(ttl, members));
+        let mut fate = Fate { ttls, threats: ttls };
+        for later in (members & self.ttls() & self.known.must).iter() {
+            let attempts = self.attempts(later);
+            if attempts.all(|attempt| self.must_apply(attempt, write)) {
+                let reached = fate.threats.filter(|ttl| attempts.all(|it| self.can_take_over(it, ttl)));
+                let overruled = self.overruled(reached, attempts, members);
+                let is_in_time = |ttl| attempts.all(|it| event.seen.must.has(it) || self.is_delivered_for(it, ttl));
+                fate = Fate { ttls: fate.ttls - overruled, threats: fate.threats - overruled.filter(is_in_time) };
+            }
+        }
+        fate
+    }
+
+    /// Returns the generations that `write` may have been written in, listed in or captured by.
+    fn generations_over(&self, write: usize) -> EventSet {
+        let mut generations = self.placement(write).generations;
+        if !self.has_own_deadline(write) {
+            generations |= self.generations_of(self.ttls()).filter(|first| self.may_capture(first, write));
+        }
+        loop {
+            let covers = self.ttls().filter(|ttl| {
+                let cover = self.placement(ttl);
+                cover.listed_values.may.has(write) || cover.listed_generations.may.intersects(generations)
+            });
+            if generations.contains(self.generations_of(covers)) {
+                return generations;
+            }
+            generations |= self.generations_of(covers);
         }
     }
 
-    /// Returns whether `write` may have expired, because a deadline that has passed may apply to
-    /// it.
-    pub fn may_be_expired(&self, write: usize) -> bool {
-        // Use the latest clock of any known event: a replica whose clock is ahead may already have
-        // expired the value and written again.
-        let clock = self.known.may.iter().map(|event| self.event(event).clock).fold(self.clock, u64::max);
-        self.ttls().any(|ttl| {
-            self.item.deadline(ttl) <= clock
-                && self.may_precede_deadline(write, ttl)
-                && !self.is_replaced(ttl, write)
-                && !self.is_deleted_before(ttl, write)
-                && !self.is_ignored(ttl, write)
+    /// Returns whether `ttl` is certainly in a generation of `write`. A value needs a TTL that
+    /// lists it, so nothing may remove that one (rule 7).
+    fn must_apply(&self, ttl: usize, write: usize) -> bool {
+        let cover = self.placement(ttl);
+        let is_listed = |own| cover.listed_generations.must.has(self.placement(own).root);
+        let is_continued = |next| self.placement(next).root == cover.root && self.attempts(next).len() == 1;
+        self.known.must.has(ttl)
+            && cover.own == EventSet::of(ttl)
+            && (cover.listed_values.must.has(write)
+                || (self.placement(write).own.all(is_listed)
+                    && self.unaware_successors(ttl, write).all(is_continued)
+                    && self.with_replacements(EventSet::of(ttl)).all(|it| self.is_delivered_for(write, it))))
+    }
+
+    /// Returns whether `ttl` takes the values of `other`. One of another generation does not revive
+    /// values that had expired when it was set (rule 4).
+    fn can_take_over(&self, ttl: usize, other: usize) -> bool {
+        self.placement(ttl).root == self.placement(other).root || self.latest_time(ttl) < self.item.deadline(other)
+    }
+
+    /// Returns the events that may have seen `event` but not `write`. They cannot know that `write`
+    /// needs the entries of `event`, and may remove them (rule 7).
+    fn unaware_successors(&self, event: usize, write: usize) -> EventSet {
+        (self.known.may - EventSet::of(write)).filter(|next| {
+            let seen = self.event(next).seen;
+            seen.may.has(event) && !seen.must.has(write)
         })
     }
 
-    /// Returns whether `event` arrived early enough to stop `write` from being garbage-collected
-    /// after the deadline of `ttl` (TTL rule 5).
-    fn rescues(&self, event: usize, ttl: usize, write: usize) -> bool {
-        (self.event(event).delivered_at.min(self.clock) + self.limits.skew_ms).saturating_sub(GRACE_MS)
-            <= self.item.deadline(ttl)
-            || event == write
-            || self.event(write).seen.must.has(event)
+    /// Returns `ttls`, and the TTLs that may have taken their place.
+    fn with_replacements(&self, ttls: EventSet) -> EventSet {
+        ttls | self.ttls().filter(|next| self.event(next).seen.may.intersects(ttls))
     }
 
-    /// Returns whether the TTL `shorter` may have expired before any replica had received both
-    /// `shorter` and the longer `ttl`. If so, `shorter` may not have replaced `ttl` (TTL rule 4).
-    fn may_expire_unnoticed(&self, shorter: usize, ttl: usize) -> bool {
-        let were_merged = || self.event(shorter).merged_with.contains(self.carriers(ttl, shorter));
-        self.item.deadline(shorter) < self.item.deadline(ttl)
-            && (!were_merged() || self.may_be_overwritten_first(shorter, ttl))
+    /// Returns those of `ttls` that certainly lose, given that one of `winners` applies. A deadline
+    /// does not count if it had passed at a write among the generations' `members`. Anything from
+    /// that write's own TTL upwards may then apply (rule 4).
+    fn overruled(&self, ttls: EventSet, winners: EventSet, members: EventSet) -> EventSet {
+        let rivals = winners | (self.with_replacements(winners) & members);
+        let earliest = rivals.iter().map(|ttl| self.item.deadline(ttl)).fold(NEVER, u64::min);
+        let late = members.filter(|event| earliest <= self.latest_time(event));
+        let winners = winners | (late.flat_map(|event| self.placement(event).own) & self.item.ttls);
+        (ttls - winners).filter(|ttl| winners.all(|winner| self.outranks(winner, ttl)))
     }
 
-    /// Returns whether the TTL `shorter` may have expired, and been garbage-collected or
-    /// overwritten, before any replica had both it and `longer` (TTL rule 4).
-    fn may_be_gone_first(&self, shorter: usize, longer: usize) -> bool {
-        if !self.may_expire_unnoticed(shorter, longer) {
-            return false;
-        }
-        let carriers = self.carriers(longer, shorter).iter();
-        let delivered_at = carriers.map(|it| self.event(it).delivered_at).fold(0, u64::max).min(self.clock);
-        let is_late = self.item.deadline(shorter) + GRACE_MS < delivered_at + self.limits.skew_ms;
-        is_late || self.may_be_overwritten_first(shorter, longer)
-    }
-
-    /// Returns whether a replica may have overwritten the TTL `shorter` after its deadline, before
-    /// receiving the TTL `longer`.
-    fn may_be_overwritten_first(&self, shorter: usize, longer: usize) -> bool {
-        !self.item.address.leaf.merges_entries()
-            && (self.item.writes & self.known.may).any(|write| {
-                let seen = self.event(write).seen;
-                !self.is_before_deadline(write, shorter)
-                    && seen.may.has(shorter)
-                    && !seen.must.contains(self.carriers(longer, shorter))
-            })
-    }
-
-    /// Returns whether the write `claim` to an `ivar` (a write-once register) may have expired
-    /// before the write `later` was made. The TTL may be that of `claim` or of an earlier write.
-    fn may_have_lost_claim(&self, claim: usize, later: usize) -> bool {
-        self.item.address.leaf == DataType::IVar
-            && self.attempts(claim).any(|claim| {
-                self.ttls().any(|ttl| self.may_precede_deadline(claim, ttl) && !self.is_before_deadline(later, ttl))
-            })
-    }
-
-    /// Returns whether the TTL `other` may have failed to replace `ttl` (TTL rule 4). For example,
-    /// `other` extends `ttl`, but is itself replaced by a short TTL, `next`. If `next` expires
-    /// before it reaches a replica that is still writing under `ttl`, or if the deadline of `next`
-    /// is void (`may_be_ignored`), then `ttl` may still apply.
-    fn may_lapse_unnoticed(&self, other: usize, ttl: usize) -> bool {
-        let competitors =
-            (self.ttls() - self.attempts(other)).filter(|next| next != ttl && !self.outranks(other, next));
-        !self.carriers(ttl, other).is_empty()
-            && competitors.any(|next| self.may_expire_unnoticed(next, ttl) || self.may_be_ignored(next))
-    }
-
-    /// Returns the writes that may keep `ttl` in force although the TTL `other` replaces it. These
-    /// are the writes that may have inherited `ttl` concurrently with `other`.
-    fn carriers(&self, ttl: usize, other: usize) -> EventSet {
-        ((self.item.writes & self.known.may) - EventSet::of(other) - self.event(other).seen.must).filter(|write| {
-            let seen = self.event(write).seen;
-            (write == ttl || seen.may.has(ttl)) && !seen.must.has(other)
-        })
-    }
-
-    /// Returns whether another TTL certainly replaced `ttl` for `write` before the deadline (TTL
-    /// rules 4 and 5).
-    fn is_replaced(&self, ttl: usize, write: usize) -> bool {
-        ((self.item.ttls & self.known.must) - self.attempts(ttl)).any(|other| {
-            self.overlaps(other, ttl)
-                && self.outranks(other, ttl)
-                && !self.may_have_lost_claim(other, ttl)
-                && !self.may_expire_unnoticed(other, ttl)
-                && self.attempts(other).all(|other| {
-                    let is_under_other = other == write || self.event(write).seen.must.has(other);
-                    let is_only_successor =
-                        || self.event(other).seen.must.has(ttl) && self.carriers(ttl, other).is_empty();
-                    self.known.must.has(other)
-                        && self.overlaps(other, ttl)
-                        && !self.may_follow_deadline(other, ttl)
-                        && self.rescues(other, ttl, write)
-                        && (self.item.deadline(ttl) <= self.item.deadline(other) || !self.may_be_ignored(other))
-                        && (!self.may_be_removed(other) || (is_under_other && is_only_successor()))
-                })
-                && !self.may_lapse_unnoticed(other, ttl)
-        })
-    }
-
-    /// Returns whether the deadline of `ttl` may be void. That happens if a replica that had not
-    /// received `ttl` kept writing the value with a different TTL after that deadline (TTL rule 4).
-    fn may_be_ignored(&self, ttl: usize) -> bool {
-        (self.item.writes & self.known.may).any(|write| {
-            let seen = self.event(write).seen;
-            let is_in_force = |other| self.is_before_deadline(other, ttl) && self.is_before_deadline(write, other);
-            !self.is_before_deadline(write, ttl) && !seen.must.has(ttl) && (self.item.ttls & seen.may).any(is_in_force)
-        })
-    }
-
-    /// Returns whether a value may have escaped the deadline of `ttl`, which is a documented limit
-    /// of TTLs. That happens if a value is written again without a TTL after an earlier expiry, and
-    /// a replica that has not received `ttl` adds to it after the deadline.
-    fn may_be_ignored_without_ttl(&self, ttl: usize) -> bool {
-        let writes = self.item.writes & self.known.may;
-        // Collect the write that set `ttl`, and the writes that inherited `ttl` concurrently with a
-        // newer TTL. A replica that has the newer TTL but lacks these writes may act as if `ttl` no
-        // longer applied.
-        let replacements = self.ttls().filter(|other| self.event(other).seen.may.has(ttl));
-        let under_ttl = writes.filter(|it| it == ttl || replacements.any(|other| self.carriers(ttl, other).has(it)));
-        let is_new_generation = |first: usize| {
-            let seen = self.event(first).seen.may & self.item.ttls;
-            self.event(first).deadline.is_none() && seen.any(|old| self.may_follow_deadline(first, old))
-        };
-        self.item.address.leaf.merges_entries()
-            && writes.any(|write| {
-                let ItemEvent { seen, unexpired, .. } = self.event(write);
-                let earlier = (unexpired.may & writes).filter(|it| self.is_before_deadline(it, ttl));
-                !self.is_before_deadline(write, ttl)
-                    && !seen.must.contains(under_ttl)
-                    && earlier.any(|it| is_new_generation(it) || (!seen.must.has(ttl) && is_new_generation(write)))
-            })
-    }
-
-    /// Returns whether `write` certainly outlives the deadline of `ttl`, because a replica that had
-    /// not received `ttl` kept writing the value with a different TTL after that deadline (TTL rule
-    /// 4).
-    fn is_ignored(&self, ttl: usize, write: usize) -> bool {
-        (self.item.removals & self.known.may).is_empty()
-            && (self.item.writes & self.known.must).any(|later| {
-                let event = self.event(later);
-                let is_in_force = |other| self.is_before_deadline(other, ttl) && self.is_before_deadline(later, other);
-                !self.is_before_deadline(later, ttl)
-                    && !event.seen.may.has(ttl)
+    /// Returns whether the deadline of `ttl` had passed at a write among the `members` of its
+    /// generation, which arrived before anything could be collected (rule 4).
+    fn is_void(&self, ttl: usize, members: EventSet) -> bool {
+        !self.item.removals.intersects(self.known.may)
+            && (members & self.item.writes & self.known.must).any(|write| {
+                let event = self.event(write);
+                self.item.deadline(ttl) <= event.clock
+                    && event.placement.root == self.placement(ttl).root
                     && !event.may_be_redundant
-                    && self.attempts(later).len() == 1
-                    && event.unexpired.must.has(write)
-                    && (event.unexpired.must & self.item.ttls).any(is_in_force)
-                    && self.rescues(later, ttl, write)
+                    && self.attempts(write).len() == 1
+                    && self.is_delivered_for(write, ttl)
             })
     }
 
-    /// Returns whether `ttl`, and all writes that it applied to, were deleted before `write` was
-    /// made.
-    fn is_deleted_before(&self, ttl: usize, write: usize) -> bool {
-        (self.item.removals & self.event(write).seen.must).any(|removal| {
-            let deleted = self.event(removal).unexpired.must;
-            deleted.has(ttl)
-                && self.is_first_attempt(removal)
-                && ((self.item.writes & self.known.may) - deleted).all(|other| {
-                    let seen = self.event(other).seen;
-                    let is_spared = self.event(removal).spared.is_some_and(|spared| spared.has(other));
-                    !(seen.may.has(ttl) || is_spared) || seen.must.has(removal)
-                })
-        })
-    }
-
-    /// Returns whether `write` had a TTL, and every deadline that anyone set for its item has
-    /// passed. No race excuses such a write from expiring.
-    pub fn has_outlived_every_ttl(&self, write: usize) -> bool {
-        self.item.ttls.has(write) && self.ttls().all(|ttl| self.item.deadline(ttl) <= self.clock)
-    }
-
-    /// Returns whether `write` has expired under every deadline that may apply to it.
-    pub fn must_be_expired(&self, write: usize) -> bool {
-        if self.has_outlived_every_ttl(write) && self.known.must == self.known.may {
-            return true;
+    /// Returns whether `ttl` certainly counts as set after `other`. `ttl_if_none` loses to any
+    /// other TTL, and the first of its kind wins, unless it follows the removal of a TTL.
+    fn outranks(&self, ttl: usize, other: usize) -> bool {
+        let yields = |it: usize| {
+            let event = self.event(it);
+            event.is_if_none && (event.seen.may & self.item.ttls).all(|seen| self.item.deadline(seen) != NEVER)
+        };
+        if !self.item.ttls.has(other) {
+            true
+        } else if self.event(ttl).is_if_none {
+            yields(other) && self.precedes(ttl, other)
+        } else {
+            yields(other) || self.precedes(other, ttl)
         }
-        // A replica that has a write also has the TTL that was sent with it. Counters are the
-        // exception: each entry holds its writer's running total, so an increment can arrive inside
-        // a later total, without its TTL.
-        let own = if is_counter(self.item.address.leaf) { EventSet::default() } else { EventSet::of(write) };
-        (self.item.ttls & (self.known.must | own)).any(|ttl| {
-            self.item.deadline(ttl) <= self.clock
-                && self.possible_originals(ttl).all(|it| self.is_before_deadline(write, it) && self.covers(it, write))
-                && !self.may_survive_in_total(ttl, write)
-                && self.with_competitors(ttl).all(|competitor| self.expires(competitor, write))
-        })
     }
 
-    /// Returns `attempt` and the earlier attempts of the same request that its replica may have
-    /// received. If the replica had an earlier attempt, it ignored `attempt` as a duplicate, so
-    /// `attempt` set no TTL ("Retries" guarantee 2).
-    fn possible_originals(&self, attempt: usize) -> EventSet {
-        (self.event(attempt).attempts & self.event(attempt).seen.may) | EventSet::of(attempt)
+    /// Returns whether `event` arrived before any replica could collect what expires with `ttl`.
+    pub fn is_delivered_for(&self, event: usize, ttl: usize) -> bool {
+        let delivered_at = self.event(event).delivered_at.min(self.clock);
+        delivered_at + self.limits.skew_ms <= self.item.deadline(ttl).saturating_add(GRACE_MS)
     }
 
-    /// Returns whether the deadline of `ttl` applies to `write`, because both belong to the same
-    /// generation, that is, one lifetime of the value between expiries (TTL rules 3 and 6).
-    fn covers(&self, ttl: usize, write: usize) -> bool {
-        let (setter, event) = (self.event(ttl), self.event(write));
-        let shared_ttls = setter.unexpired.must & event.unexpired.must & self.item.ttls;
-        let is_in_force =
-            |shared| self.item.deadline(shared) != NEVER && !self.attempts(shared).any(|it| self.may_be_removed(it));
-        // If `write` had already expired at the replica that set `ttl`, then `ttl` was set on a new
-        // value and does not apply to `write`. This matters if the `old` deadline later turns out
-        // to be void, which makes `write` visible again.
-        let may_be_revived = |old| !self.is_before_deadline(ttl, old) && self.may_be_ignored(old);
-        let is_continued = setter.unexpired.must.has(write) || !(setter.seen.may & self.item.ttls).any(may_be_revived);
-        ttl == write
-            || (setter.seen.must.has(write) && is_continued)
-            || event.seen.must.has(ttl)
-            || shared_ttls.any(is_in_force)
-            || (self.were_merged(ttl, write)
-                && self.with_competitors(ttl).all(|competitor| self.were_merged(competitor, write)))
+    /// Returns whether `write` may have raced with the generation that `first` started. It has not
+    /// if `first` saw it, or if its replica knew that the generation's values were gone (rule 8).
+    fn may_capture(&self, first: usize, write: usize) -> bool {
+        let event = self.event(write);
+        let members = self.known.may.filter(|it| it != write && self.placement(it).generations.has(first));
+        let values = (members & self.item.writes) | members.flat_map(|it| self.placement(it).listed_values.may);
+        let deleted = (self.item.removals & event.seen.must).flat_map(|removal| self.event(removal).unexpired.must);
+        let is_running = values.intersects(event.placement.shown.may)
+            || (!deleted.contains(values) && !event.seen.must.contains(members));
+        event.is_during_upgrade || (is_running && !self.event(first).seen.must.has(write))
     }
 
-    /// Returns whether some replica had both `ttl` and `write` before the deadline, and all
-    /// replicas have converged since.
-    fn were_merged(&self, ttl: usize, write: usize) -> bool {
-        let settled = self.item.settled & self.known.must;
-        self.event(ttl).merged_with.has(write) && settled.has(ttl) && settled.has(write)
+    /// Returns whether a replica had `write` while the generation that `first` started was running,
+    /// and nothing can have removed the entry of `first`, or the values that it was set on (rule
+    /// 8).
+    fn must_capture(&self, first: usize, write: usize) -> bool {
+        let (start, both) = (self.placement(first), EventSet::of(first) | EventSet::of(write));
+        let values = start.listed_values.must | (self.item.writes & EventSet::of(first));
+        let ttls = self.ttls().filter(|ttl| self.event(first).at < self.item.deadline(ttl));
+        let is_running = |ttl| self.item.deadline(ttl) != NEVER && self.event(ttl).merged_with.has(write);
+        start.generations == EventSet::of(first)
+            && (self.item.settled & self.known.must).contains(both)
+            && ttls.all(|ttl| is_running(ttl) && self.attempts(ttl).len() == 1)
+            && !self.item.removals.intersects(self.known.may)
+            && values.any(|it| !self.event(it).may_be_redundant && self.with_successors(it).len() == 1)
+            && self.unaware_successors(first, write).is_empty()
     }
 
-    /// Returns whether the increment `write` may outlive `ttl`. That happens if its writer
-    /// incremented again without knowing of the TTL, since the new running total includes `write`
-    /// (TTL rule 6).
-    fn may_survive_in_total(&self, ttl: usize, write: usize) -> bool {
-        is_counter(self.item.address.leaf)
-            && (self.item.writes & self.known.may).any(|later| {
-                let event = self.event(later);
-                later > write
-                    && event.node == self.event(write).node
-                    && event.unexpired.may.has(write)
-                    && !(self.is_before_deadline(later, ttl) && self.covers(ttl, later))
-            })
+    /// Returns whether `write` may have lost to `winner`, and expired with one of `ttls` (rule 6).
+    fn may_end_with(&self, write: usize, winner: usize, ttls: EventSet) -> bool {
+        let is_lww = self.item.address.leaf == DataType::LwwRegister;
+        write != winner
+            && self.may_win(winner, write)
+            && !self.event(write).unexpired.must.has(winner)
+            && ttls.any(|ttl| is_lww || self.event(write).at < self.item.deadline(ttl))
     }
 
-    /// Returns whether the TTL `other` may keep a value alive past the deadline of `ttl`. That
-    /// happens if a replica that had not received `ttl` set `other` on a value written before that
-    /// deadline (TTL rule 4).
-    fn may_continue_past(&self, other: usize, ttl: usize) -> bool {
-        let event = self.event(other);
-        self.is_before_deadline(ttl, other)
-            && !event.seen.must.has(ttl)
-            && (event.unexpired.may & self.item.writes).any(|write| self.is_before_deadline(write, ttl))
+    /// Returns whether `write` has lost to the expired `winner` while that was stored (rule 6).
+    fn must_end_with(&self, write: usize, winner: usize, fates: &Fates) -> bool {
+        let is_lww = self.item.address.leaf == DataType::LwwRegister;
+        // A free value records no time, so it may count as written after any deadline.
+        let has_time = self.has_own_deadline(write);
+        let is_early = |ttl| is_lww || (has_time && self.latest_time(write) < self.item.deadline(ttl));
+        self.must_win(winner, write)
+            && self.known.must.has(winner)
+            && self.attempts(winner).len() == 1
+            && !self.event(winner).may_be_redundant
+            && !self.may_erase(write, winner)
+            && self.unaware_successors(winner, write).is_empty()
+            && fates.0[winner].threats.all(|ttl| is_early(ttl) && self.is_delivered_for(write, ttl))
     }
 
-    /// Returns `ttl`, the TTLs that may apply in its place, and so on transitively.
-    fn with_competitors(&self, ttl: usize) -> EventSet {
-        let (mut competitors, mut visited) = (EventSet::of(ttl), EventSet::default());
-        while let Some(competitor) = (competitors - visited).iter().next() {
-            visited |= EventSet::of(competitor);
-            let may_be_ignored = self.may_be_ignored(competitor);
-            competitors |= self.attempts(competitor);
-            competitors |= (self.ttls() - competitors).filter(|other| {
-                let lasts_longer = self.item.deadline(other) > self.item.deadline(competitor);
-                let may_outlast = lasts_longer && (may_be_ignored || self.may_be_gone_first(competitor, other));
-                (self.overlaps(other, competitor) || self.may_continue_past(other, competitor))
-                    && (may_outlast || !self.outranks(competitor, other))
-            });
-        }
-        competitors
+    pub fn writes(&self) -> EventSet {
+        self.item.writes & self.known.may
     }
 
-    /// Returns whether `write` has certainly expired, assuming that `ttl` is the TTL that applies.
-    fn expires(&self, ttl: usize, write: usize) -> bool {
-        let may_start_generation = self.may_follow_deadline(write, ttl) && self.event(write).seen.may.has(ttl);
-        // When another writer increments a counter, the new entry inherits the TTL but does not
-        // include the first writer's amount. A removal that saw only the new entry can therefore
-        // delete the TTL and leave the first increment.
-        let may_lose_ttl = (ttl != write || is_counter(self.item.address.leaf))
-            && (self.item.removals & self.known.may).any(|removal| {
-                let ItemEvent { seen, unexpired, .. } = self.event(removal);
-                // A removal deletes only what its client had read. If another removal had already
-                // hidden `write` from that read, this removal may delete the TTL but leave `write`.
-                let may_be_unobserved = !unexpired.must.has(write)
-                    && (self.item.removals - EventSet::of(removal)).any(|other| self.may_erase(other, write));
-                let is_carrier = |it| it != write && self.event(it).seen.may.has(ttl);
-                let may_have_ttl =
-                    if ttl == write { (seen.may & self.item.writes).any(is_carrier) } else { seen.may.has(ttl) };
-                // The removal of one attempt applies to the others, with their TTL (retry rule 3).
-                let has_carrying_twin = |it| (self.attempts(it) - seen.may).any(is_carrier);
-                let may_have_ttl =
-                    may_have_ttl || (ttl != write && (seen.may & self.item.writes).any(has_carrying_twin));
-                may_have_ttl && (!seen.must.has(write) || may_be_unobserved)
-            });
-        self.item.deadline(ttl) <= self.clock
-            && !may_start_generation
-            && !may_lose_ttl
-            && !self.may_be_ignored_without_ttl(ttl)
+    /// Returns the events that may have set a TTL. One with `ttl_if_none` has not if it found one.
+    fn ttls(&self) -> EventSet {
+        (self.item.ttls & self.known.may).filter(|ttl| self.placement(ttl).own.has(ttl))
     }
 }

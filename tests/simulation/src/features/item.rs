@@ -3,6 +3,7 @@
 
 use dayfly_core::cell::DataType;
 
+use super::generations::Placement;
 use super::key::{ItemAddress, is_counter};
 use super::knowledge::{EventBounds, EventSet, Viewpoint};
 use super::report::Rule;
@@ -12,6 +13,8 @@ use crate::node::SimNodeId;
 pub const NEVER: u64 = u64::MAX;
 /// Attempts that are less than this far apart have no known order.
 const SIMULTANEOUS_MS: u64 = 2_000;
+/// How far a hybrid logical clock may run ahead of the wall clock.
+const LOGICAL_MS: u64 = 20;
 /// The modelled value of a write that disables a flag, or removes an element from an `rwset` or
 /// `twopset`.
 pub const OFF: i64 = 0;
@@ -26,9 +29,14 @@ pub struct ItemEvent {
     pub request: usize,
     /// All attempts of the request, including this one.
     pub attempts: EventSet,
-    /// The amount or value that was written. `None` for a removal.
+    /// The amount or value that was written. `None` for a removal or an `expire`.
     pub value: Option<i64>,
     pub deadline: Option<u64>,
+    /// Whether the request has `ttl_if_none`.
+    pub is_if_none: bool,
+    /// Whether the cluster may have had a member that runs the version from before the upgrade.
+    pub is_during_upgrade: bool,
+    pub placement: Placement,
     pub node: SimNodeId,
     /// Simulation time of the event, in milliseconds.
     pub at: u64,
@@ -65,10 +73,12 @@ pub struct ModelItem {
     pub events: Vec<ItemEvent>,
     pub writes: EventSet,
     pub removals: EventSet,
-    /// The writes that set or clear a deadline.
+    /// The events that set or clear a deadline.
     pub ttls: EventSet,
     /// The events that happened before the replicas last converged.
     pub settled: EventSet,
+    /// The writes that had expired while all replicas had the same events. They must never return.
+    pub agreed_expired: EventSet,
     /// Number of values generated for this item so far, used to make each value distinct.
     pub values_drawn: u32,
     /// Whether the item is checked only for convergence, because it expired or was retried during
@@ -83,6 +93,8 @@ pub struct ModelItem {
 pub struct WriteStates {
     /// Writes that must not be visible because they have expired.
     pub expired: EventSet,
+    /// Writes that may have expired.
+    pub may_be_expired: EventSet,
     /// Writes that must not be visible because they were removed or overwritten.
     pub removed: EventSet,
     /// Writes that may have expired or been removed. Overwriting does not count.
@@ -123,6 +135,7 @@ impl ModelItem {
             removals: EventSet::default(),
             ttls: EventSet::default(),
             settled: EventSet::default(),
+            agreed_expired: EventSet::default(),
             values_drawn: 0,
             has_weak_rules: false,
             is_broken: false,
@@ -131,7 +144,11 @@ impl ModelItem {
 
     pub fn push(&mut self, event: ItemEvent) -> EventSet {
         let added = EventSet::of(self.events.len());
-        *(if event.value.is_some() { &mut self.writes } else { &mut self.removals }) |= added;
+        if event.value.is_some() {
+            self.writes |= added;
+        } else if event.deadline.is_none() {
+            self.removals |= added;
+        }
         if event.deadline.is_some() {
             self.ttls |= added;
         }
@@ -142,7 +159,7 @@ impl ModelItem {
     }
 
     pub fn all(&self) -> EventSet {
-        self.writes | self.removals
+        self.writes | self.removals | self.ttls
     }
 
     pub fn attempts_of(&self, request: usize) -> EventSet {
@@ -187,23 +204,31 @@ impl<'i> ItemChecker<'i> {
     /// `second`.
     fn attempt_precedes(&self, first: usize, second: usize) -> bool {
         let later = self.event(second);
-        // The logical part of a hybrid clock may run a few milliseconds ahead of the wall clock.
-        later.unexpired.must.has(first) || self.event(first).at + self.limits.skew_ms + 20 < later.at
+        later.unexpired.must.has(first) || self.latest_time(first) < later.at
+    }
+
+    /// Returns the latest time that any replica's hybrid logical clock may have shown at `event`.
+    pub fn latest_time(&self, event: usize) -> u64 {
+        self.event(event).at + self.limits.skew_ms + LOGICAL_MS
+    }
+
+    /// Returns the events that the replica has received and that have not expired.
+    pub fn unexpired(&self, states: &WriteStates) -> EventBounds {
+        let must = self.known.must.filter(|event| !self.attempts(event).intersects(states.may_be_expired));
+        EventBounds { must, may: self.known.may - states.expired }
     }
 
     pub fn write_states(&self) -> WriteStates {
-        let writes = self.item.writes & self.known.may;
-        let expired = writes.filter(|write| self.must_be_expired(write));
+        let (writes, EventBounds { must: expired, may: may_be_expired }) = (self.writes(), self.expired());
         let removed = writes.filter(|write| self.must_be_removed(write));
-        let at_risk =
-            expired | (writes - expired).filter(|write| self.may_be_removed(write) || self.may_be_expired(write));
+        let at_risk = may_be_expired | writes.filter(|write| self.may_be_removed(write));
         // Find the attempts that the replica has certainly received, and can therefore recognize
         // when they are retried. A replica that has a removal also knows the attempts that it
         // removed. The exception is a removal limited to a client's earlier read
         // (`dayfly-observed`), which can name an attempt that has not arrived yet.
         let unobserved = (self.item.all() & self.known.must).filter(|event| self.event(event).spared.is_none());
         let received = self.known.must | removed.filter(|it| unobserved.any(|by| self.event(by).seen.must.has(it)));
-        let mut write_states = WriteStates { at_risk, ..WriteStates::default() };
+        let mut write_states = WriteStates { may_be_expired, at_risk, ..WriteStates::default() };
         for write in writes.iter() {
             let (attempts, this) = (self.attempts(write), EventSet::of(write));
             let is_deduplicated = (received | expired).contains(attempts);
@@ -254,7 +279,9 @@ impl<'i> ItemChecker<'i> {
     /// Returns the guarantee that is violated if a read shows `write` although the model says that
     /// it must not be visible.
     pub fn rule_against(&self, write_states: &WriteStates, write: usize) -> Rule {
-        if write_states.expired.has(write) {
+        if (write_states.expired & self.agreed_expired()).has(write) {
+            Rule::ExpiryIsFinal
+        } else if write_states.expired.has(write) {
             Rule::AbsentAfterDeadline
         } else if !write_states.removed.has(write) {
             Rule::ValueWasWritten
@@ -314,7 +341,7 @@ impl<'i> ItemChecker<'i> {
     }
 
     fn must_be_removed(&self, write: usize) -> bool {
-        let candidates = if self.overwrites() { self.item.all() } else { self.item.removals };
+        let candidates = if self.overwrites() { self.item.writes | self.item.removals } else { self.item.removals };
         ((candidates & self.known.must) - self.attempts(write)).any(|removal| {
             self.event(removal).unexpired.must.has(write)
                 && self.is_first_attempt(removal)
@@ -323,7 +350,7 @@ impl<'i> ItemChecker<'i> {
     }
 
     /// Returns the increments that may be concurrent with this deletion of a counter.
-    fn racing_increments(&self, removal: usize) -> EventSet {
+    pub fn racing_increments(&self, removal: usize) -> EventSet {
         let unseen = (self.item.writes & self.known.may) - self.event(removal).seen.must;
         unseen.filter(|write| !self.event(write).seen.must.has(removal))
     }

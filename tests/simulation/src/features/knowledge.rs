@@ -39,6 +39,15 @@ impl EventSet {
         (other - self).is_empty()
     }
 
+    pub fn intersects(self, other: Self) -> bool {
+        !(self & other).is_empty()
+    }
+
+    /// Returns the event in this set, if there is exactly one.
+    pub fn only(self) -> Option<usize> {
+        self.iter().next().filter(|_| self.len() == 1)
+    }
+
     pub fn iter(mut self) -> impl Iterator<Item = usize> {
         std::iter::from_fn(move || {
             let event = NonZeroU64::new(self.0)?.trailing_zeros() as usize;
@@ -53,6 +62,11 @@ impl EventSet {
             passed |= u64::from(test(event)) << event;
         }
         Self(passed)
+    }
+
+    /// Returns the union of the sets that `expand` returns for the events.
+    pub fn flat_map(self, expand: impl FnMut(usize) -> Self) -> Self {
+        self.iter().map(expand).fold(Self::EMPTY, Self::bitor)
     }
 
     pub fn any(self, test: impl FnMut(usize) -> bool) -> bool {

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use dayfly_core::cell::DataType;
 use serde_json::Value;
 
-use super::item::{ItemChecker, NEVER, OFF, ON, WriteStates};
+use super::item::{ItemChecker, OFF, ON, WriteStates};
 use super::key::is_counter;
 use super::knowledge::EventSet;
 use super::report::Rule;
@@ -14,8 +14,6 @@ use super::report::Rule;
 /// Each increment of a counter is a distinct power of this base, so each digit of the counter's
 /// value shows how many times one increment was counted.
 pub const RADIX: i64 = 4;
-/// A duration longer than any TTL in a run.
-const HORIZON_MS: u64 = 3_600_000;
 
 /// A violated rule and, if known, the index of the write that reveals the violation.
 pub type Mismatch = (Rule, Option<usize>);
@@ -171,13 +169,16 @@ impl ItemChecker<'_> {
 
     /// Returns whether the model allows a key that exists to report this deadline.
     pub fn allows_deadline(&self, states: &WriteStates, deadline: u64) -> bool {
-        let just_before = Self { clock: (deadline - 1).min(self.clock + HORIZON_MS), ..*self };
-        let was_set =
-            deadline == NEVER || (self.item.ttls & self.known.may).any(|ttl| self.item.deadline(ttl) == deadline);
         // A key can exist without any visible write only as a counter that reads 0. Accept any
         // deadline in that case.
         self.has_open_deletion_race()
             || states.possible.is_empty()
-            || (was_set && states.possible.any(|write| !just_before.must_be_expired(write)))
+            || self.current_ttls(&self.fates(), self.shown(states)).any(|ttl| self.item.deadline(ttl) == deadline)
+    }
+
+    /// Returns whether `value` proves that `write` is not visible.
+    pub fn is_absent(&self, states: &WriteStates, write: usize, value: &Value) -> bool {
+        let assumed = WriteStates { required: self.attempts(write), at_risk: EventSet::EMPTY, ..*states };
+        states.expired.has(write) || self.check(&assumed, value).is_err()
     }
 }

@@ -7,10 +7,11 @@ use dayfly_core::http::Request;
 use dayfly_core::payload::request::{self, Recorded};
 use serde_json::{Value, json};
 
+use super::generations::Placement;
 use super::item::{ItemEvent, ModelItem, NEVER};
 use super::key::ItemAddress;
 use super::knowledge::EventSet;
-use super::renewal_model::{RenewalChecker, RenewalState, WriteMerging};
+use super::renewal_model::RenewalState;
 use super::report::{Rule, Situation};
 use super::scenario::FeatureScenario;
 use super::writes::json_request;
@@ -29,7 +30,6 @@ pub struct RenewedKey {
     is_by_field: bool,
     /// Index of the key's history in the scenario's `items`.
     item: usize,
-    if_none: EventSet,
     /// The `expire` requests that have been applied once.
     retryable: Vec<RenewalRequest>,
 }
@@ -51,17 +51,15 @@ impl RenewedKey {
         use DataType::{GCounter, GSet, LwwRegister, Map, OrSet, Pair, PnCounter, RwSet};
         let data_type =
             pick(rng, &[GCounter, PnCounter, LwwRegister, LwwRegister, GSet, OrSet, RwSet, Map, Map, Map, Pair]);
-        items.push(ModelItem::new(ItemAddress { key: index, fields: Vec::new(), leaf: data_type, element: None }));
+        // The model treats the key as one item, whose writes combine like those of this type.
+        let leaf = match data_type {
+            LwwRegister => LwwRegister,
+            GCounter | PnCounter | Map => GCounter,
+            _ => OrSet,
+        };
+        items.push(ModelItem::new(ItemAddress { key: index, fields: Vec::new(), leaf, element: None }));
         let (name, is_by_field) = (format!("k{index:x}"), data_type == Map && rng.below(3) == 0);
-        Self { name, data_type, is_by_field, item: items.len() - 1, if_none: EventSet::EMPTY, retryable: Vec::new() }
-    }
-
-    fn merging(&self) -> WriteMerging {
-        match self.data_type {
-            DataType::LwwRegister => WriteMerging::Overwrite,
-            it if it.is_counter() || it == DataType::Map => WriteMerging::Total,
-            _ => WriteMerging::Union,
-        }
+        Self { name, data_type, is_by_field, item: items.len() - 1, retryable: Vec::new() }
     }
 
     /// Returns a write of the number `2^id`, so that a read reveals which writes it contains.
@@ -155,33 +153,36 @@ impl FeatureScenario<'_> {
 
     fn record_renewal(&mut self, node: SimNodeId, index: usize, request: &RenewalRequest) {
         let (item, clock) = (self.renewed[index].item, self.clock(node));
-        let seen = self.members[node.0].known[item];
-        let added = self.items[item].push(ItemEvent {
+        let checker = self.checker(node, item);
+        let states = checker.write_states();
+        let mut event = ItemEvent {
             request: request.id,
             attempts: EventSet::EMPTY,
             value: request.is_write.then_some(1 << request.id),
             deadline: request.ttl_ms.map(|ms| clock.saturating_add(ms)),
+            is_if_none: request.is_if_none,
+            is_during_upgrade: self.is_mixed,
+            placement: Placement::default(),
             node,
             at: self.cluster.now,
             clock,
-            seen,
-            unexpired: seen,
+            seen: checker.known,
+            unexpired: checker.unexpired(&states),
             spared: None,
             may_be_redundant: false,
             synced_at: self.members[node.0].synced_at,
             delivered_at: NEVER,
             merged_with: EventSet::EMPTY,
             known_at_stop: None,
-        });
+        };
+        event.placement = checker.place(&event, &states);
+        let added = self.items[item].push(event);
         self.members[node.0].known[item].add(added);
-        if request.is_if_none {
-            self.renewed[index].if_none |= added;
-        }
     }
 
     /// Reads one of the `renewed` keys and checks it. Returns whether it exists.
     pub fn check_renewed_key(&mut self, node: SimNodeId, index: usize) -> Result<bool> {
-        let RenewedKey { ref name, data_type, is_by_field, item, if_none, .. } = self.renewed[index];
+        let RenewedKey { ref name, data_type, is_by_field, item, .. } = self.renewed[index];
         if self.items[item].events.is_empty() {
             return Ok(false);
         }
@@ -189,12 +190,16 @@ impl FeatureScenario<'_> {
         let (sum, row) = (sum_of_numbers(&body["value"]), if is_by_field { &body["ttls"][0] } else { &body });
         let read =
             RenewalState { writes: EventSet::from_bits(sum), deadline: row["expires_at"].as_u64().unwrap_or(NEVER) };
-        let (history, key) = (self.checker(node, item), self.items[item].address.key);
-        let known = history.known;
-        match (RenewalChecker { history, if_none, merging: self.renewed[index].merging() }).check(read) {
+        let (checker, key) = (self.checker(node, item), self.items[item].address.key);
+        let (known, states) = (checker.known, checker.write_states());
+        // A register also omits a value that has merely lost to the one that it shows.
+        let is_absent = |write| if checker.overwrites() { read.writes.is_empty() } else { !read.writes.has(write) };
+        let absent = self.undecided_expiries(&checker, &states).filter(is_absent);
+        match checker.check_renewed(&states, read) {
             Ok(situations) => situations.into_iter().for_each(|situation| self.report.count(situation, true)),
             Err(rule) => self.report_violation(rule, Some(key), &format!("r{} reads {body} with {known:?}", node.0)),
         }
+        self.items[item].agreed_expired |= absent;
         self.check_deadline_is_ahead(node, key, row);
         Ok(!body["value"].is_null())
     }

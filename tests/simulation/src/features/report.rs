@@ -20,9 +20,11 @@ pub enum Rule {
     /// An item is absent from its deadline on, and expired writes never reappear (TTL guarantees 1,
     /// 2 and 6).
     AbsentAfterDeadline,
+    /// Once the replicas agree that a value has expired, it never returns.
+    ExpiryIsFinal,
     /// No response has an `expires_at` in the past (TTL guarantee 1).
     NoPastDeadline,
-    /// A read reports the deadline that is in force (TTL guarantees 3 and 4).
+    /// A read reports the deadline of the current value (TTL guarantees 3 and 4).
     ReportedDeadline,
     /// Without concurrency, `expire` and `ttl_if_none` behave as in a sequential store.
     SequentialTtls,
@@ -59,7 +61,9 @@ pub enum Rule {
     TriggerFiresOnce,
     /// Replicas converge when the faults stop.
     Convergence,
-    /// No call panics or traps.
+    /// A cluster without requests stops writing, apart from folding.
+    IdleClusterStopsWriting,
+    /// No call panics or traps, and no replica writes without bound.
     NoCrash,
 }
 

@@ -30,6 +30,8 @@ use crate::run::in_parallel;
 
 const STEPS: u64 = 120;
 const KEYS: usize = 6;
+/// Several times the dots that the requests of a run create.
+const DOTS_MAX: u64 = 10_000;
 /// Index of the key that triggers watch: a `gcounter` without TTLs or removals.
 pub const LEVEL: usize = 0;
 
@@ -154,6 +156,7 @@ fn draw_plan(rng: &mut SimRng) -> SimPlan {
     let mut draw = |choices: &[u64]| pick(rng, choices);
     let mut plan = SimPlan {
         folds: true,
+        dots_max: Some(DOTS_MAX),
         is_broker_ordered: true,
         awake_ms: 10_000,
         loss: draw(&[0, 0, 0, 30]),
@@ -253,9 +256,13 @@ impl<'m> FeatureScenario<'m> {
         self.cluster.plan.disable_faults();
         // Wait long enough for most items to expire and be deleted, and for more writers to be
         // folded. Then check that this cleanup changed no value.
-        for pause_ms in [5_000, 50_000] {
-            self.advance(pause_ms)?;
-            self.converge()?;
+        self.advance(5_000)?;
+        self.converge()?;
+        let written = self.cluster.written_dots();
+        self.advance(50_000)?;
+        self.converge()?;
+        if let Some(write) = self.cluster.write_since(&written) {
+            self.report_violation(Rule::IdleClusterStopsWriting, write.key_index(), &format!("{write:?}"));
         }
         self.retry_after_folding()?;
         self.converge()?;

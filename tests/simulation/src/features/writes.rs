@@ -7,6 +7,7 @@ use dayfly_core::http::Request;
 use serde_json::{Value, json};
 
 use super::faults::ReplicaFault;
+use super::generations::Placement;
 use super::item::{ItemEvent, NEVER, OFF, ON};
 use super::key::is_counter;
 use super::knowledge::{EventSet, Viewpoint};
@@ -400,10 +401,8 @@ impl FeatureScenario<'_> {
             let viewpoint = observation.map_or(self.viewpoint(node, index), |it| it.viewpoints[index]);
             let (item, seen) = (&self.items[index], viewpoint.known);
             let checker = item.checker(self.limits, viewpoint);
-            let (states, mut unexpired) = (checker.write_states(), seen);
-            unexpired.may = seen.may - states.expired;
-            unexpired.must =
-                (seen.must & unexpired.may).filter(|it| checker.attempts(it).all(|it| !checker.may_be_expired(it)));
+            let states = checker.write_states();
+            let mut unexpired = checker.unexpired(&states);
             if observation.is_some() {
                 // This removal deletes only what an earlier read returned, so it is not certain to
                 // delete writes that the read may have omitted:
@@ -433,11 +432,14 @@ impl FeatureScenario<'_> {
             let is_ignored = item.address.leaf == TwoPSet
                 && operation.value == Some(ON)
                 && states.required.any(|other| checker.value(other) == OFF);
-            let event = ItemEvent {
+            let mut event = ItemEvent {
                 request,
                 attempts: EventSet::default(),
                 value: operation.value,
                 deadline: deadline.filter(|_| !is_ignored),
+                is_if_none: false,
+                is_during_upgrade: self.is_mixed,
+                placement: Placement::default(),
                 node,
                 at: self.cluster.now,
                 clock: self.clock(node),
@@ -450,6 +452,7 @@ impl FeatureScenario<'_> {
                 merged_with: EventSet::default(),
                 known_at_stop: None,
             };
+            event.placement = checker.place(&event, &states);
             let is_retry = !item.attempts_of(request).is_empty();
             // Older versions do not record which items a request changed. If the first attempt
             // predates the upgrade and may have been a no-op, the retry's effect is unpredictable,

@@ -1,11 +1,11 @@
 //! One example of each way in which an acknowledged write could be lost.
 
+mod deleted_ttls;
 mod expiring_values;
 mod failed_frames;
 mod folded_ttls;
 mod late_ttls;
 mod retries;
-mod tombstones;
 
 use dayfly_core::config::Config;
 use dayfly_core::http::Request;
@@ -423,12 +423,12 @@ fn value_that_overtakes_a_deletion_does_not_get_the_old_ttl() {
 }
 
 #[test]
-fn key_keeps_its_ttl_when_only_a_concurrently_added_item_remains() {
-    for is_removed in [true, false] {
+fn captured_item_keeps_the_ttl_of_its_key_unless_the_others_are_removed() {
+    for (is_removed, own_ttl) in [(false, None), (true, None), (false, Some(10))] {
         let mut pair = Pair::new();
         let (active, other) = (pair.active, pair.other);
         pair.cluster.disconnect(other);
-        let first = if is_removed { json!({"add": [1]}) } else { json!({"add": [1], "expires_in": 10}) };
+        let first = own_ttl.map_or(json!({"add": [1]}), |seconds| json!({"add": [1], "expires_in": seconds}));
         pair.write(active, "orset", &[first, json!({"expire": true, "expires_in": 50})]);
         pair.write(other, "orset", &[json!({"add": [2]})]);
         pair.cluster.reconnect(other);
@@ -437,9 +437,11 @@ fn key_keeps_its_ttl_when_only_a_concurrently_added_item_remains() {
             pair.write(other, "orset", &[json!({"remove": [1]})]);
         }
         pair.run(40_000);
-        assert_eq!(pair.read(active, "orset"), json!([2]));
+        let is_alone = is_removed || own_ttl.is_some();
+        assert_eq!(pair.read(active, "orset"), if is_alone { json!([2]) } else { json!([1, 2]) });
         pair.run(10_000);
-        assert_eq!([active, other].map(|it| pair.read(it, "orset")), [Value::Null, Value::Null], "{is_removed}");
+        let expected = if is_alone { json!([2]) } else { Value::Null };
+        assert_eq!(pair.read_both("orset"), [expected.clone(), expected], "{is_removed} {own_ttl:?}");
     }
 }
 

@@ -84,7 +84,7 @@ fn concurrent_windows_expire_separately_unless_a_ttl_replaces_both() {
             pair.write(active, "gcounter", &[json!({"expire": true, "expires_in": 100})]);
         }
         pair.run(15_000);
-        assert_eq!(pair.read_both("gcounter"), [if is_renewed { 111 } else { 10 }; 2]);
+        assert_eq!(pair.read_both("gcounter"), [if is_renewed { 111 } else { 110 }; 2]);
         pair.run(60_000);
         assert_eq!(pair.read_both("gcounter")[0], if is_renewed { json!(111) } else { Value::Null });
     }
@@ -136,7 +136,7 @@ fn window_that_returns_after_its_deletion_and_its_deadline_stays_expired() {
 }
 
 #[test]
-fn of_two_windows_that_return_the_one_deleted_last_is_continued() {
+fn of_two_windows_that_survive_a_deletion_the_newer_is_continued() {
     for data_type in ["gcounter", "bcounter"] {
         let mut pair = Pair::new();
         let (active, other) = (pair.active, pair.other);
@@ -162,7 +162,7 @@ fn of_two_windows_that_return_the_one_deleted_last_is_continued() {
         pair.write(active, data_type, &hit(1_000, 60));
         assert_eq!(pair.read_both(data_type), [1_110; 2], "{data_type}");
         pair.run(60_000);
-        assert_eq!(pair.read_both(data_type), [10; 2], "{data_type}");
+        assert_eq!(pair.read_both(data_type), [1_010; 2], "{data_type}");
     }
 }
 
@@ -220,19 +220,19 @@ fn value_expires_although_a_deletion_had_only_its_deadline() {
 }
 
 #[test]
-fn next_window_does_not_extend_increments_that_have_only_a_fallback() {
+fn window_that_survives_a_deletion_is_not_extended_by_the_next_hit() {
     let mut pair = Pair::new();
     pair.delete_only_the_deadline("gcounter", &hit(1, 40), hit(10, 40)[0].clone());
     pair.run(20_000);
     pair.write(pair.active, "gcounter", &hit(100, 40));
     assert_eq!(pair.read_both("gcounter"), [101, 101]);
     pair.run(25_000);
-    assert_eq!(pair.read_both("gcounter"), [100, 100]);
+    assert_eq!(pair.read_both("gcounter"), [Value::Null, Value::Null]);
 }
 
 #[test]
 fn value_expires_although_a_replica_that_missed_its_ttl_keeps_writing() {
-    for (data_type, expected) in [("gcounter", json!(1_010)), ("orset", json!([1_000]))] {
+    for (data_type, expected) in [("gcounter", json!(1_000)), ("orset", json!([1_000]))] {
         let write = |number: u64, seconds: Option<u64>| match (data_type, seconds) {
             ("orset", None) => vec![json!({"add": [number]})],
             ("orset", _) => vec![json!({"add": [number]}), json!({"expire": true, "expires_in": seconds})],
@@ -257,7 +257,7 @@ fn value_expires_although_a_replica_that_missed_its_ttl_keeps_writing() {
 }
 
 #[test]
-fn folding_does_not_mix_a_fallback_with_newer_increments() {
+fn folding_does_not_mix_a_surviving_total_with_newer_increments() {
     let field = |by: u64| json!({"update": {"f": {"type": "gcounter", "increment": by}}});
     let mut pair = Pair::new();
     let (active, other) = (pair.active, pair.other);

@@ -18,13 +18,13 @@ fn pick<T: Copy>(rng: &mut Rng, all: &[T]) -> T {
 }
 
 /// Returns the members of a random operation, including `type`.
-fn operation(rng: &mut Rng, data_type: DataType) -> String {
+fn operation(rng: &mut Rng, data_type: DataType, has_ttls: bool) -> String {
     let (is_negative, value) = (pick(rng, &[false, false, true]), pick(rng, &[&NUMBERS[..], &OTHERS].concat()));
     let amount = pick(rng, &[1, 1, 1, 7, i64::MAX as u64, u64::MAX]);
     let field = |rng: &mut Rng| {
         let types = DataType::ALL.into_iter().filter(|it| it.can_be_field()).chain([DataType::Map; 5]);
         let data_type = pick(rng, &types.collect::<Vec<_>>());
-        format!("{{{}}}", operation(rng, data_type))
+        format!("{{{}}}", operation(rng, data_type, has_ttls))
     };
     let action = match data_type {
         _ if rng.next_u64().is_multiple_of(8) => r#""expire":true"#.to_owned(),
@@ -39,14 +39,14 @@ fn operation(rng: &mut Rng, data_type: DataType) -> String {
     };
     // The TTLs end before the export, before the import, and after it.
     let ttl = pick(rng, &[None, None, None, None, Some("115"), Some("130"), Some("400"), Some("500"), Some("null")]);
-    let ttl = ttl.map(|seconds| format!(r#","expires_in":{seconds}"#)).unwrap_or_default();
+    let ttl = ttl.filter(|_| has_ttls).map(|seconds| format!(r#","expires_in":{seconds}"#)).unwrap_or_default();
     format!(r#""type":"{}",{action}{ttl}"#, data_type.name())
 }
 
 /// Returns a batch of one random write. Some are invalid or overflow.
-fn write(rng: &mut Rng) -> String {
+fn write(rng: &mut Rng, has_ttls: bool) -> String {
     let data_type = pick(rng, &[&DataType::ALL[..], &[DataType::Map; 6]].concat());
-    format!(r#"[{{"key":{},{}}}]"#, pick(rng, &NAMES), operation(rng, data_type))
+    format!(r#"[{{"key":{},{}}}]"#, pick(rng, &NAMES), operation(rng, data_type, has_ttls))
 }
 
 fn random_database(rng: &mut Rng) -> StoreHarness {
@@ -55,7 +55,25 @@ fn random_database(rng: &mut Rng) -> StoreHarness {
         if pick(rng, &[true, false]) {
             cluster.lose_broadcast(0);
         }
-        cluster.post(pick(rng, &[0, 1]), "/v1/batch", &write(rng));
+        cluster.post(pick(rng, &[0, 1]), "/v1/batch", &write(rng, true));
+    }
+    cluster.converge();
+    cluster
+}
+
+/// Like `random_database`, but TTLs race with nothing. Each item then has one deadline, which is all
+/// that a line can hold.
+fn database_with_ordered_ttls(rng: &mut Rng) -> StoreHarness {
+    let mut cluster = StoreHarness::of_two();
+    for _ in 0..125 {
+        if pick(rng, &[true, false]) {
+            cluster.lose_broadcast(0);
+        }
+        cluster.post(pick(rng, &[0, 1]), "/v1/batch", &write(rng, false));
+    }
+    cluster.converge();
+    for _ in 0..125 {
+        cluster.post(pick(rng, &[0, 1]), "/v1/batch", &write(rng, true));
     }
     cluster.converge();
     cluster
@@ -73,7 +91,7 @@ proptest! {
     #[test]
     fn interrupted_and_repeated_import_reproduces_the_source(seed in any::<u64>(), batch in 1..40_usize) {
         let rng = &mut Rng::new(seed);
-        let (mut source, mut target) = (random_database(rng), StoreHarness::of_two());
+        let (mut source, mut target) = (database_with_ordered_ttls(rng), StoreHarness::of_two());
         let lines = source.export();
         source.advance(20_000);
         target.advance(source.now() - target.now());

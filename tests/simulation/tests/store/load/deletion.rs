@@ -67,13 +67,8 @@ fn large_delete_spans_frames_and_survives_loss() {
             assert_eq!(cluster.send(1, &read).status, 404);
             assert_eq!(cluster.get("/v1/data/gcounter/other")["value"], 5_000);
             cluster.assert_invariants();
-            let tombstones = usize::from(operation(0)["expires_in"].is_number());
             for index in 0..2 {
-                assert_eq!(
-                    cluster.replica(index).store().entry_count(),
-                    3 + tombstones,
-                    "two totals and the idempotency record"
-                );
+                assert_eq!(cluster.replica(index).store().entry_count(), 3, "two totals and the idempotency record");
             }
         }
     }

@@ -1,6 +1,5 @@
 //! Tests that reading, collecting and deleting a large key take steps of bounded work.
 
-use dayfly_core::payload::tombstone;
 use serde_json::{Map, Value, json};
 
 use crate::store::cluster::{StoreHarness, config, json_of, request};
@@ -112,12 +111,7 @@ fn a_large_key_is_deleted_in_steps_and_keeps_its_ttl_meanwhile() {
         assert_eq!((response.status, status(&mut cluster, &path)), (204, 404));
         counts.push(entries(&mut cluster));
         assert_gradual(&counts);
-        // The slices share one tombstone. The last step may add one for the key's TTL, and for
-        // each item that the slices have left.
-        let store = cluster.replica(0).store();
-        let tombstones = store.find(&tombstone::cell()).map_or(0, |found| store.entry_count_of(found));
-        assert!(tombstones <= 5, "{tombstones}");
-        assert_converged(&mut cluster, tombstones);
+        assert_converged(&mut cluster, 0);
     }
 }
 

@@ -1,25 +1,12 @@
 //! A deleted TTL stays deleted when no replica that saw the race is left.
 
-use dayfly_core::payload::tombstone;
 use dayfly_simulation::node::SimNodeId;
 use serde_json::{Value, json};
 
 use super::{Pair, writes_around_a_deletion};
-use crate::join;
-
-/// The number of tombstones that a store of the default size keeps.
-const CAPACITY: usize = 2_048;
+use crate::{join, status};
 
 impl Pair {
-    /// Deletes enough other TTLs to merge all earlier tombstones.
-    fn merge_tombstones(&mut self, node: SimNodeId) {
-        for round in 0..25 {
-            let elements: Vec<u32> = (100 * round..100 * (round + 1)).collect();
-            self.write(node, "gset", &[json!({"add": elements, "expires_in": 1_000})]);
-            self.write(node, "gset", &[json!({"delete": true})]);
-        }
-    }
-
     /// Writes and suspends the replica. Returns the frames, for the caller to deliver.
     pub(super) fn last_write(&mut self, node: SimNodeId, data_type: &str, operation: Value) -> Vec<Vec<u8>> {
         let response = self.cluster.query(node, &super::batch(data_type, &[operation], &[])).expect("a call");
@@ -27,27 +14,18 @@ impl Pair {
         let flushed = self.cluster.with_core(node, |replica, turn| replica.suspend(turn)).expect("a call");
         response.effects.frames.into_iter().chain(flushed.frames).map(|it| it.body).collect()
     }
-
-    fn tombstones(&mut self, node: SimNodeId) -> usize {
-        let store = self.cluster.node(node).instance.store().expect("the core runs natively");
-        store.find(&tombstone::cell()).map_or(0, |found| store.entry_count_of(found))
-    }
 }
 
 #[test]
 fn deleted_ttl_does_not_return_after_all_witnesses_have_died() {
     let mut lost = Vec::new();
-    for (meeting, is_merged) in ["frame", "write first", "deletion first"].map(|it| [(it, false), (it, true)]).concat()
-    {
+    for meeting in ["frame", "write first", "deletion first"] {
         for (data_type, first, concurrent, new) in writes_around_a_deletion(40) {
             let mut pair = Pair::new();
             let (active, other) = (pair.active, pair.other);
             pair.write(active, data_type, &first);
             pair.cluster.stall(other);
             pair.write(active, data_type, &[json!({"delete": true})]);
-            if is_merged {
-                pair.merge_tombstones(active);
-            }
             pair.write(active, data_type, &[new]);
             let deletion = pair.cluster.save_whole(active).expect("a save");
             pair.cluster.kill(active);
@@ -68,7 +46,7 @@ fn deleted_ttl_does_not_return_after_all_witnesses_have_died() {
             let value = pair.read(survivor, data_type).to_string();
             // The concurrent write has kept its deadline.
             if value.replace(|it: char| !it.is_ascii_digit(), "") != "500" {
-                lost.push(format!("{meeting}, merged: {is_merged}: {} reads {value}", json!(first)));
+                lost.push(format!("{meeting}: {} reads {value}", json!(first)));
             }
         }
     }
@@ -76,7 +54,7 @@ fn deleted_ttl_does_not_return_after_all_witnesses_have_died() {
 }
 
 #[test]
-fn tombstone_of_a_large_key_covers_its_items() {
+fn deleted_ttls_of_a_large_key_spare_its_new_items() {
     let mut pair = Pair::new();
     let (active, other) = (pair.active, pair.other);
     let field = |by: u64| json!({"type": "gcounter", "increment": by});
@@ -86,7 +64,6 @@ fn tombstone_of_a_large_key_covers_its_items() {
     pair.write(other, "map", &[json!({"update": {"7": field(2)}})]);
     pair.write(active, "map", &[json!({"delete": true})]);
     pair.write(active, "map", &[json!({"update": {"7": field(500)}})]);
-    assert_eq!(pair.tombstones(active), 1);
     let saved = [active, other].map(|it| pair.cluster.save_whole(it).expect("a save")).concat();
     [active, other].into_iter().for_each(|it| pair.cluster.kill(it));
     let restarted = pair.restart(&saved);
@@ -95,7 +72,7 @@ fn tombstone_of_a_large_key_covers_its_items() {
 }
 
 #[test]
-fn merged_tombstones_leave_other_ttls_alone() {
+fn concurrent_writes_expire_with_a_first_ttl() {
     for (data_type, first, later, _) in writes_around_a_deletion(40) {
         let mut pair = Pair::new();
         let (active, other) = (pair.active, pair.other);
@@ -106,7 +83,6 @@ fn merged_tombstones_leave_other_ttls_alone() {
         }
         pair.cluster.reconnect(other);
         pair.run(3_000);
-        pair.merge_tombstones(active);
         let third = join(&mut pair.cluster, "third", false);
         pair.run(3_000);
         pair.write(third, data_type, &[later]);
@@ -117,35 +93,13 @@ fn merged_tombstones_leave_other_ttls_alone() {
 }
 
 #[test]
-fn tombstones_are_bounded_per_item_and_in_total() {
+fn deletion_leaves_no_entry() {
     let mut pair = Pair::new();
-    let (active, other) = (pair.active, pair.other);
-    for node in [active, other].repeat(5) {
+    for node in [pair.active, pair.other].repeat(5) {
         pair.write(node, "lwwregister", &[json!({"set": 1, "expires_in": 60})]);
         pair.write(node, "lwwregister", &[json!({"delete": true})]);
     }
-    assert_eq!(pair.tombstones(active), 3);
-    for node in [active, other] {
-        pair.merge_tombstones(node);
-        assert!((CAPACITY - 200..=CAPACITY).contains(&pair.tombstones(active)));
-    }
-}
-
-#[test]
-fn concurrent_deletions_do_not_accumulate_tombstones() {
-    let mut pair = Pair::new();
-    let (active, other) = (pair.active, pair.other);
-    pair.merge_tombstones(active);
-    for round in 0..8 {
-        for (node, data_type) in [(active, "orset"), (other, "gset")] {
-            let elements: Vec<String> = (0..100).map(|it| format!("{round} {it}")).collect();
-            for operation in [json!({"add": elements, "expires_in": 60}), json!({"delete": true})] {
-                pair.cluster.query(node, &super::batch(data_type, &[operation], &[])).expect("a call");
-            }
-        }
-        pair.run(500);
-        assert!(pair.tombstones(active) <= CAPACITY + 100, "round {round}");
-    }
+    assert_eq!(status(&mut pair.cluster, pair.active, "entries"), 0);
 }
 
 #[test]
@@ -155,7 +109,6 @@ fn key_keeps_its_ttl_if_its_cover_is_loaded_last() {
     pair.write(other, "orset", &[json!({"add": [1]})]);
     let first_value = pair.cluster.save_whole(other).expect("a save");
     pair.write(active, "orset", &[json!({"expire": true, "expires_in": 40})]);
-    pair.merge_tombstones(active);
     pair.write(active, "orset", &[json!({"add": [2]})]);
     let mut saved = pair.cluster.save_whole(active).expect("a save");
     saved.reverse();
@@ -168,14 +121,13 @@ fn key_keeps_its_ttl_if_its_cover_is_loaded_last() {
 }
 
 #[test]
-fn value_that_overtakes_a_merged_tombstone_does_not_get_the_old_ttl() {
+fn value_that_overtakes_a_stored_deletion_does_not_get_the_old_ttl() {
     let mut pair = Pair::new();
     let (active, other) = (pair.active, pair.other);
     pair.write(active, "mvregister", &[json!({"set": 1, "expires_in": 40})]);
     pair.cluster.plan.loss = 1_000;
     pair.write(other, "mvregister", &[json!({"set": 2})]);
     pair.write(active, "mvregister", &[json!({"delete": true})]);
-    pair.merge_tombstones(active);
     let frames = pair.last_write(active, "mvregister", json!({"set": 500}));
     let saved = pair.cluster.save_whole(active).expect("a save");
     pair.cluster.kill(active);
@@ -185,19 +137,6 @@ fn value_that_overtakes_a_merged_tombstone_does_not_get_the_old_ttl() {
     saved.iter().for_each(|part| pair.cluster.load(other, part).expect("a load"));
     pair.run(60_000);
     assert_eq!(pair.read(other, "mvregister"), json!([500]));
-}
-
-#[test]
-fn bootstrapping_replica_records_the_deletion_of_a_ttl() {
-    let mut pair = Pair::new();
-    pair.cluster.stall(pair.active);
-    pair.cluster.stall(pair.other);
-    let starting = join(&mut pair.cluster, "starting", false);
-    pair.write(starting, "gcounter", &[json!({"increment": 1, "expires_in": 40})]);
-    pair.write(starting, "gcounter", &[json!({"increment": 1})]);
-    assert_eq!(pair.tombstones(starting), 0);
-    pair.write(starting, "gcounter", &[json!({"delete": true})]);
-    assert_eq!(pair.tombstones(starting), 1);
 }
 
 #[test]

@@ -1,0 +1,123 @@
+//! Adds a free value to the generation of a first TTL that it has raced with (rule 8).
+
+use super::Ttls;
+use super::entries::{CoverEntry, Deadline, generation_name, is_generation_name};
+use super::value::TimedValue;
+use crate::ids::dot::Dot;
+use crate::store::Store;
+use crate::time::Timestamp;
+use crate::values::cell::{Cell, DataType};
+use crate::values::payload::expiry::{Cover, LifetimeSpan};
+
+impl TimedValue {
+    fn was_put_in(&self, born: Timestamp) -> bool {
+        self.home == Some(born) && !self.is_captured
+    }
+}
+
+impl Ttls {
+    /// Returns a cover for the free values that were written concurrently with a first TTL.
+    pub fn capture(&self, store: &Store, cell: &Cell) -> Option<Cover> {
+        // A value that has overtaken its writer's earlier writes may follow a deletion.
+        let mut free: Vec<&TimedValue> =
+            self.visible().filter(|value| value.is_free() && store.has_all_up_to(value.dot)).collect();
+        if free.is_empty() {
+            return None;
+        }
+        let ttl = self.generations.iter().rfind(|ttl| self.may_capture(store, cell, ttl))?;
+        let born = ttl.span.born;
+        free.retain(|value| value.own.is_none_or(|own| ttl.outlasts(own.span.written)));
+        if self.leaf == DataType::IVar {
+            // An `ivar` has the TTL of the write that won.
+            let best = self.visible().filter(|value| value.home == Some(born)).map(|value| value.rank).max();
+            free.retain(|value| Some(value.rank) <= best);
+        }
+        // The cover names its generation only by a time, which must select this one.
+        let now = born.max(store.now());
+        let time = if self.generation(now).is_some_and(|selected| selected.dot == ttl.dot) { now } else { born };
+        let dots: Vec<Dot> = free.iter().map(|value| value.dot).collect();
+        let cover = Cover { time, review_at: ttl.expiry.at, is_weak: true, dots };
+        (!cover.dots.is_empty() && ttl.outlasts(time)).then_some(cover)
+    }
+
+    fn may_capture(&self, store: &Store, cell: &Cell, ttl: &Deadline) -> bool {
+        let is_running = !ttl.expiry.is_lifted && store.now() < ttl.expiry.at;
+        let has_expired_value = self.values.iter().any(|value| value.home == Some(ttl.span.born) && !value.is_visible);
+        is_running && !has_expired_value && self.founder(store, cell, ttl.span.born).is_some()
+    }
+
+    /// Returns the entry with which a request began a generation, if what it was set on remains. A
+    /// deletion removes that entry, and a write that races with the deletion does not restore it.
+    pub(super) fn founder(&self, store: &Store, cell: &Cell, born: Timestamp) -> Option<Dot> {
+        let is_founding = |CoverEntry { cover, .. }: &&CoverEntry| {
+            cover.time == born && !cover.is_weak && !cover.is_marker() && self.lists_remaining_value(store, cell, cover)
+        };
+        if let Some(dot) = self.covers.iter().filter(is_founding).map(|entry| entry.dot).min() {
+            return Some(dot);
+        }
+        // Only the first deadline of a generation is written at its start.
+        let first = LifetimeSpan { born, written: born };
+        let own = self.visible().filter_map(|value| value.own).filter(|own| own.span == first && !self.is_key);
+        own.map(|own| own.dot).min()
+    }
+
+    fn lists_remaining_value(&self, store: &Store, cell: &Cell, cover: &Cover) -> bool {
+        let mut values = cover.dots.iter().filter(|dot| !is_generation_name(**dot));
+        if self.leaf.is_counter() {
+            // A total lives on in its writer's later totals, until a deletion.
+            let generation = cover.dots.iter().find(|dot| is_generation_name(**dot)).map_or(0, |name| name.seq.0);
+            let cell = cell.in_generation(generation);
+            values.any(|total| total.seq.0 > store.deleted_up_to(&cell, total.writer))
+        } else if self.is_key {
+            let has_value = self.visible().any(|value| value.was_put_in(cover.time));
+            values.any(|listed| has_value || self.has_later_total(store, cover, *listed))
+        } else {
+            values.any(|dot| store.is_live(*dot))
+        }
+    }
+
+    /// Returns whether the total `listed` lives on in a later one, in a cell that `cover` names.
+    fn has_later_total(&self, store: &Store, cover: &Cover, listed: Dot) -> bool {
+        let later = self.values.iter().filter(|value| value.dot.writer == listed.writer && value.dot > listed);
+        let mut named = later
+            .filter_map(|value| counter_of(store, value))
+            .filter(|it| cover.dots.contains(&total_name(it, listed)));
+        named.any(|cell| listed.seq.0 > store.deleted_up_to(cell, listed.writer))
+    }
+
+    /// Returns the names of a whole key's free totals. A first TTL lists them, because
+    /// concurrent increments may replace all the totals that it was set on.
+    pub fn free_counters(&self, store: &Store) -> impl Iterator<Item = Dot> {
+        let free = self.visible().filter(|value| self.is_key && value.is_free());
+        free.filter_map(|value| Some(total_name(counter_of(store, value)?, value.dot)))
+    }
+
+    /// Ignores the captures of a generation that has lost the values that requests put in it. A
+    /// value may have overtaken their deletion. Returns whether the values must be evaluated again.
+    pub(super) fn ignore_orphaned_captures(&mut self, store: &Store, cell: &Cell) -> bool {
+        let indexes = 0..self.covers.len();
+        let orphaned: Vec<usize> =
+            indexes.filter(|index| self.is_orphaned(store, cell, &self.covers[*index])).collect();
+        self.listed.retain(|listed| !orphaned.contains(&listed.cover));
+        !orphaned.is_empty()
+    }
+
+    fn is_orphaned(&self, store: &Store, cell: &Cell, CoverEntry { dot, cover }: &CoverEntry) -> bool {
+        let is_capture = cover.is_weak && !dot.writer.merges_ttls();
+        self.generation(cover.time).filter(|_| is_capture).is_some_and(|Deadline { span, .. }| {
+            !self.values.iter().any(|value| value.was_put_in(span.born))
+                && self.founder(store, cell, span.born).is_none()
+        })
+    }
+}
+
+/// Returns the cell of `value` if it is a counter total.
+fn counter_of<'s>(store: &'s Store, value: &TimedValue) -> Option<&'s Cell> {
+    store.entry_of(value.dot).map(|entry| store.cell_of(entry)).filter(|cell| cell.leaf.is_counter())
+}
+
+/// Returns the dot under which a cover names the totals of one writer in a counter cell. It lies
+/// below the names of generations.
+fn total_name(cell: &Cell, total: Dot) -> Dot {
+    generation_name(Timestamp(u64::from(cell.hash() ^ total.writer.0 as u32) + 1))
+}

@@ -1,0 +1,160 @@
+//! Decodes the deadlines and covers of a TTL, and groups the deadlines into generations.
+
+use std::cmp::Reverse;
+use std::ops::RangeInclusive;
+
+use super::{Ttls, earlier};
+use crate::ids::dot::{Dot, Seq, WriterId};
+use crate::ids::intervals::DotSet;
+use crate::store::Store;
+use crate::time::Timestamp;
+use crate::values::cell::Cell;
+use crate::values::payload::expiry::{Cover, Expiry, ExpiryPayload, LifetimeSpan, is_conditional};
+
+/// An entry that holds a deadline.
+#[derive(Clone, Copy, Debug)]
+pub struct Deadline {
+    /// The entry's dot.
+    pub dot: Dot,
+    /// The TTL.
+    pub expiry: Expiry,
+    /// The start of its generation, and the latest write that its writer knew.
+    pub span: LifetimeSpan,
+    /// Whether it follows a write, and so stands for its writer's earlier values (rule 2). That of
+    /// an item's `expire` does not.
+    pub(super) follows_write: bool,
+    /// Whether it has the encoding without a span, which only earlier releases wrote.
+    pub(super) is_plain: bool,
+}
+
+/// An entry that holds a cover.
+#[derive(Debug)]
+pub(super) struct CoverEntry {
+    pub(super) dot: Dot,
+    pub(super) cover: Cover,
+}
+
+/// A dot that a cover lists.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ListedDot {
+    pub(super) dot: Dot,
+    /// The index in `Ttls::covers`.
+    pub(super) cover: usize,
+}
+
+/// Returns the dot under which a cover lists a whole generation. No real writer has the id 0.
+pub(super) fn generation_name(born: Timestamp) -> Dot {
+    Dot { writer: WriterId(0), seq: Seq(born.0) }
+}
+
+pub(super) fn is_generation_name(dot: Dot) -> bool {
+    dot.writer == WriterId(0)
+}
+
+impl Deadline {
+    /// Returns whether this TTL was in force at `time`.
+    pub(super) fn outlasts(&self, time: Timestamp) -> bool {
+        self.expiry.is_lifted || time < self.expiry.at
+    }
+
+    /// Orders TTLs as [`Expiry::precedes`] does, and copies of one TTL by age.
+    pub(super) fn rank(&self) -> impl Ord + use<> {
+        let shortness = (!self.expiry.is_lifted).then_some(Reverse(self.expiry.at));
+        (self.expiry.stamp, shortness, self.span.written, self.dot)
+    }
+}
+
+/// Returns the deadline that applies to each generation, oldest generation first.
+pub(super) fn generations(deadlines: &[Deadline]) -> Vec<Deadline> {
+    let mut sorted = deadlines.to_vec();
+    sorted.sort_by_key(|deadline| deadline.span.born);
+    sorted.chunk_by(|one, other| one.span.born == other.span.born).filter_map(last_set).collect()
+}
+
+/// Returns the TTL of one generation that was set last, with the time of the latest write. One that
+/// had passed at that write was set concurrently with it, and would lose it (rule 4).
+fn last_set(generation: &[Deadline]) -> Option<Deadline> {
+    let written = generation.iter().map(|deadline| deadline.span.written).max()?;
+    let valid = generation.iter().filter(|deadline| deadline.outlasts(written) || deadline.span.written == written);
+    let last = valid.max_by_key(|deadline| deadline.rank())?;
+    Some(Deadline { span: LifetimeSpan { written, ..last.span }, ..*last })
+}
+
+impl Ttls {
+    /// Returns the TTL entries of an item or a whole key, without its values.
+    pub(super) fn decode(store: &Store, cell: &Cell, element: &[u8]) -> Self {
+        let is_key = cell.is_whole_collection(element);
+        let (mut deadlines, mut covers, mut listed) = (Vec::new(), Vec::new(), Vec::new());
+        for entry in store.metadata_entries(cell, element) {
+            let (dot, payload) = (store.dot(entry), store.payload(entry));
+            match ExpiryPayload::of_payload(payload) {
+                ExpiryPayload::Deadline(expiry, span) => deadlines.push(Deadline {
+                    dot,
+                    expiry,
+                    span: span.unwrap_or_else(|| earlier::inferred_span(dot.writer, expiry)),
+                    follows_write: is_key || !is_conditional(payload),
+                    is_plain: span.is_none(),
+                }),
+                ExpiryPayload::Cover(cover) => {
+                    if is_key || !cover.is_marker() {
+                        listed.extend(cover.dots.iter().map(|dot| ListedDot { dot: *dot, cover: covers.len() }));
+                    }
+                    covers.push(CoverEntry { dot, cover });
+                }
+            }
+        }
+        deadlines.sort_by_key(|deadline| deadline.dot);
+        listed.sort_unstable();
+        let (generations, values, hidden) = (generations(&deadlines), Vec::new(), DotSet::default());
+        Self { leaf: cell.leaf, is_key, deadlines, covers, listed, generations, values, hidden }
+    }
+
+    /// Returns the deadline that applies to the generation that began at `time`.
+    pub(super) fn generation(&self, time: Timestamp) -> Option<Deadline> {
+        match self.generations.binary_search_by_key(&time, |generation| generation.span.born) {
+            Ok(index) => Some(self.generations[index]),
+            Err(begun) => earlier::merged_into(&self.generations[..begun], time),
+        }
+    }
+
+    /// Returns the deadline that the writer of a value gave it (rule 2).
+    pub(super) fn own_deadline(&self, value: Dot) -> Option<Deadline> {
+        self.written_after(value).find(|deadline| !self.is_repeated(deadline)).copied()
+    }
+
+    /// Returns whether the same writer's next deadline stands for all values that this one does.
+    pub(super) fn is_repeated(&self, deadline: &Deadline) -> bool {
+        self.written_after(deadline.dot).next().is_some_and(|next| next.span.born == deadline.span.born)
+    }
+
+    /// Iterates over the deadlines that follow later writes by the writer of `dot`, oldest first.
+    fn written_after(&self, dot: Dot) -> impl Iterator<Item = &Deadline> {
+        let later = &self.deadlines[self.deadlines.partition_point(|deadline| deadline.dot <= dot)..];
+        let of_writer = later.iter().take_while(move |deadline| deadline.dot.writer == dot.writer);
+        of_writer.filter(|deadline| deadline.follows_write)
+    }
+
+    /// Iterates over the covers of `dot`. In a whole key, a dot stands for the earlier ones too.
+    pub(super) fn covers_of(&self, dot: Dot) -> impl Iterator<Item = &CoverEntry> {
+        let includes_earlier = self.is_key && !is_generation_name(dot);
+        let stands_for_it =
+            move |listed: &&ListedDot| listed.dot == dot || (includes_earlier && listed.dot.writer == dot.writer);
+        let from = self.listed.partition_point(|listed| listed.dot < dot);
+        self.listed[from..].iter().take_while(stands_for_it).map(|listed| &self.covers[listed.cover])
+    }
+
+    /// In a whole key, returns the sequence numbers around `value` that no deadline or cover
+    /// separates from it. The writer's values in that range expire together.
+    pub(in crate::store) fn segment_of(&self, value: Dot) -> RangeInclusive<u64> {
+        let (deadlines_before, deadlines_after) =
+            self.deadlines.split_at(self.deadlines.partition_point(|deadline| deadline.dot < value));
+        let (listed_before, listed_after) =
+            self.listed.split_at(self.listed.partition_point(|listed| listed.dot < value));
+        let own_numbers = |deadline: Option<&Deadline>, listed: Option<&ListedDot>| {
+            let dots = deadline.map(|deadline| deadline.dot).into_iter().chain(listed.map(|listed| listed.dot));
+            dots.filter(|dot| dot.writer == value.writer).map(|dot| dot.seq.0)
+        };
+        let first = own_numbers(deadlines_before.last(), listed_before.last()).max().unwrap_or(0) + 1;
+        first..=own_numbers(deadlines_after.first(), listed_after.first()).min().unwrap_or(value.seq.0)
+    }
+}
