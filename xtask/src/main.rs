@@ -13,6 +13,7 @@ mod debian;
 mod embedded;
 mod experiments;
 mod faketime;
+mod gate;
 mod harness;
 mod host_component;
 mod install;
@@ -152,6 +153,8 @@ enum XtaskCommand {
         #[arg(long, value_name = "FILTER")]
         simulation: Option<String>,
     },
+    /// Run the simulations that check TTLs with 67,000 seeds. Do this after any change to a TTL rule.
+    Gate(gate::GateArgs),
     /// Test rolling upgrades, with replicas of an earlier version and the current one in one
     /// cluster.
     Upgrade {
@@ -332,6 +335,7 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
         XtaskCommand::Mutations { filters, simulation } => {
             mutations::check(&workspace, &filters, simulation.as_deref())?
         }
+        XtaskCommand::Gate(args) => args.run(&workspace)?,
         XtaskCommand::Upgrade { commits } => upgrade::test(&workspace, &find_toolchain()?, &commits)?,
         XtaskCommand::Store { name, like } => stored::make(&workspace, &find_toolchain()?, &name, &like)?,
         XtaskCommand::Rabbitmq { port, nodes } => RabbitMqNodes::run_in_foreground(&workspace, port, nodes)?,
