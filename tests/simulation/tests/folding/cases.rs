@@ -10,7 +10,7 @@ use dayfly_simulation::types::KeyAction;
 use serde_json::Value;
 
 use super::{COUNTER, FoldingHarness, RETENTION_MS, plan, token};
-use crate::{operate, value};
+use crate::{operate, status, value};
 
 /// Time after which dead writers have been folded and their ids forgotten.
 const FOLDED_MS: u64 = 4 * RETENTION_MS;
@@ -326,6 +326,8 @@ fn frozen_replica_does_not_repeat_a_delivered_write() {
     harness.advance(FOLDED_MS);
     harness.wake(b);
     harness.assert_count(31);
+    // Peers would ignore the write of a forgotten writer, so only this shows that it was not sent.
+    assert_eq!(status(&mut harness.cluster, b, "redone"), 0);
 }
 
 #[test]
