@@ -83,8 +83,8 @@ impl ClientSuite {
         format!("clients-{self:?}").to_lowercase()
     }
 
-    /// Installs the suite's tools, and returns the job that runs it against `program`, once for each
-    /// filter. The caller builds the packages that it needs.
+    /// Installs the suite's tools, and returns the job that runs it against `program`, once for
+    /// each filter. The caller builds the packages that it needs.
     pub fn job(self, workspace: &Workspace, program: &Path, filters: &[&str]) -> Result<Job<'static>> {
         if self == Self::Schemathesis {
             return schemathesis(workspace, self.label(), program.to_owned());

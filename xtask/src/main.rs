@@ -96,8 +96,8 @@ enum XtaskCommand {
     /// Starts a private RabbitMQ. The output ends with the result of each scenario on each host,
     /// and the totals: `N passed, N failed, N skipped`.
     Test(suite::TestArgs),
-    /// Find mistakes without a build: formatting, the JavaScript and Python lints and types, outdated
-    /// mutations, broken links in the manual, and undeclared error codes.
+    /// Find mistakes without a build: formatting, the JavaScript and Python lints and types,
+    /// outdated mutations, broken links in the manual, and undeclared error codes.
     ///
     /// Installs the tools from npm and PyPI. Needs Node.js 20 or later, and Python.
     Check,
@@ -153,7 +153,8 @@ enum XtaskCommand {
         #[arg(long, value_name = "FILTER")]
         simulation: Option<String>,
     },
-    /// Run the simulations that check TTLs with 67,000 seeds. Do this after any change to a TTL rule.
+    /// Run the simulations that check TTLs with 67,000 seeds. Do this after any change to a TTL
+    /// rule.
     Gate(gate::GateArgs),
     /// Test rolling upgrades, with replicas of an earlier version and the current one in one
     /// cluster.

@@ -221,8 +221,8 @@ impl MutationWorkspace {
         Ok(fs::write(self.directory.join(CORE).join(&mutation.file), source)?)
     }
 
-    /// Runs the simulation tests that match a filter. Without filters, runs all of them and, if they
-    /// pass, the core's tests.
+    /// Runs the simulation tests that match a filter. Without filters, runs all of them and, if
+    /// they pass, the core's tests.
     fn test(&self, filters: &[&str]) -> Result<MutationOutcome> {
         for package in std::iter::once("dayfly-simulation").chain(filters.is_empty().then_some("dayfly-core")) {
             for program in self.build(package)? {

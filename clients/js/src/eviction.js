@@ -1,4 +1,5 @@
-// Selects and deletes the cache entries that make room for a write. `_eviction.py` has the same rules.
+// Selects and deletes the cache entries that make room for a write. `_eviction.py` has the same
+// rules.
 //
 // A large entry may be written until the store is `maxStorePercent` full, and evicts only large
 // entries. Small ones may take that percentage of the room that other data leaves, and are evicted

@@ -149,7 +149,8 @@ async function randomOutages(urls, whileCut) {
     for (const user of [...browsers, ...ended.splice(0).map(browser)]) {
       for (const url of urls) assert.deepEqual(await user.visit(`${url}/view`), user.expected);
     }
-    // The browser has forgotten the cookie of its logout, or a server that is cut off would accept it.
+    // The browser has forgotten the cookie of its logout, or a server that is cut off would accept
+    // it.
     for (const { cookie, expected } of browsers) assert.ok(expected.user || !/=./.test(cookie), cookie);
   }
   const situations = ["change in an outage", "logout in an outage", "rejected login", "undecided", "view in an outage"];
@@ -205,7 +206,8 @@ test("sessions on two servers", async (t) => {
       const hasty = new Sessions(new Dayfly(servers[1].url, { ...LONG_TIMEOUTS, onRetry }));
       await assert.rejects(hasty.create({}), { code: "no_replica", outcome: "refused" });
       assert.equal(onRetry.mock.callCount(), 0);
-      // A login that ignores the error of `regenerate` fails too, and leaves the former session alone.
+      // A login that ignores the error of `regenerate` fails too, and leaves the former session
+      // alone.
       assert.equal(await anna.visit(`${isolated}/careless-login?value=dora`), 503);
       // An empty session fails no page, but storing a user in it is a login.
       for (let page = 0; page < 2; page++) assert.deepEqual(await ben.visit(`${eager}/view`), {});

@@ -4,9 +4,9 @@
 //! extended would destroy it everywhere. A replica therefore waits for a grace period and drains
 //! its inbox before it collects.
 //!
-//! A renewed value keeps its first deadline, which may have passed days ago. No grace period protects
-//! it at a replica that has received only a part of the state. After the arrival of such an
-//! *overdue* deadline, a replica therefore compares its state with a peer's before it collects.
+//! A renewed value keeps its first deadline, which may have passed days ago. No grace period
+//! protects it at a replica that has received only a part of the state. After the arrival of such
+//! an *overdue* deadline, a replica therefore compares its state with a peer's before it collects.
 
 use super::node::Node;
 use super::node::barrier::{BarrierMark, PROBE_MS};
@@ -39,8 +39,8 @@ pub struct Collector {
     /// Whether the replica has loaded a checkpoint. If so, a peer may have a newer one that extends
     /// some TTLs.
     has_loaded: bool,
-    /// Whether the replica has been suspended. It then runs in a function, whose checkpoint comes from
-    /// a store that all replicas write to.
+    /// Whether the replica has been suspended. It then runs in a function, whose checkpoint comes
+    /// from a store that all replicas write to.
     has_suspended: bool,
     /// When the last overdue deadline arrived, unless its renewals are known to have arrived too.
     overdue_since: Option<Timestamp>,
@@ -132,7 +132,8 @@ impl Collector {
     }
 
     /// Returns whether overdue values must wait for a peer, because the state may be only a part of
-    /// the database. A replica that remains alone gives up after the retention, or to free memory.
+    /// the database. A replica that remains alone stops waiting after the retention, or to free
+    /// memory.
     fn awaits_peer(&self, node: &Node, now: Timestamp) -> bool {
         self.overdue_since.is_some_and(|since| now.since_ms(since) < node.config.retention_ms)
             && ((self.has_loaded && !self.has_suspended) || node.lacks_writes(now))

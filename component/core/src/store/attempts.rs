@@ -93,8 +93,9 @@ impl Store {
         (record != *first).then_some(*stamp)
     }
 
-    /// If `entry` cancels a duplicate increment, returns the record of that attempt. Collection removes
-    /// them together, or it would be taken for a deletion, which applies to the other attempts too.
+    /// If `entry` cancels a duplicate increment, returns the record of that attempt. Collection
+    /// removes them together, or it would be taken for a deletion, which applies to the other
+    /// attempts too.
     pub(super) fn record_cancelled_by(&self, entry: super::EntryRef) -> Option<Dot> {
         let is_repeat = self.cell_of(entry).leaf == DataType::Repeat;
         let repeat = is_repeat.then(|| Baseline::parse(self.payload(entry)).ok()).flatten()?;

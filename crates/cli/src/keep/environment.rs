@@ -51,7 +51,8 @@ impl ProcessEnvironment {
         let (sender, events) = channel();
         ctrlc::set_handler({
             let sender = sender.clone();
-            // Sending fails only if the event loop has already exited, so the signal can be ignored.
+            // Sending fails only if the event loop has already exited, so the signal can be
+            // ignored.
             move || drop(sender.send(KeeperEvent::Signal))
         })?;
         spawn_stdin_reader(sender.clone())?;

@@ -289,8 +289,8 @@ impl<'m> Run<'m> {
         }
     }
 
-    /// Kills a replica after one publish has failed and a later one has succeeded, so that its peers
-    /// may know of a write that they never receive. The random faults seldom cause this.
+    /// Kills a replica after one publish has failed and a later one has succeeded, so that its
+    /// peers may know of a write that they never receive. The random faults seldom cause this.
     fn crash_after_failed_publish(&mut self) -> Result<()> {
         let node = pick(&mut self.rng, &self.cluster.living());
         for (key, failure) in [("lost", 1_000), ("delivered", 0)] {

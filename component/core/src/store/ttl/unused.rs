@@ -37,8 +37,8 @@ impl From<&CoverEntry> for TtlEntry {
 }
 
 impl Ttls {
-    /// Returns the entries that no value needs. This is the only way in which a write, a deletion or
-    /// a fold removes TTL entries.
+    /// Returns the entries that no value needs. This is the only way in which a write, a deletion
+    /// or a fold removes TTL entries.
     pub(in crate::store) fn unused(&self, store: &Store, cell: &Cell) -> Vec<TtlEntry> {
         let mut used = BTreeSet::new();
         let mut keep = |entry: TtlEntry| {
@@ -130,7 +130,8 @@ impl Ttls {
         entries
     }
 
-    /// Returns the TTLs that could apply to the same values in place of the deadline `dot` of a retry.
+    /// Returns the TTLs that could apply to the same values in place of the deadline `dot` of a
+    /// retry.
     pub fn substitutes(&self, dot: Dot, now: Timestamp) -> Vec<&Deadline> {
         let is_only_deadline = self.values.iter().any(|value| {
             let is_own = value.own.is_some_and(|own| own.dot == dot);

@@ -82,8 +82,9 @@ impl Ttls {
         value
     }
 
-    /// Returns the generation of a value, among the one that it was written in and those whose covers
-    /// list it. A later generation does not take over a value that had expired before it began.
+    /// Returns the generation of a value, among the one that it was written in and those whose
+    /// covers list it. A later generation does not take over a value that had expired before it
+    /// began.
     fn home_of(&self, value: &TimedValue, written_in: Option<Deadline>) -> Option<Membership> {
         let mut memberships = Vec::new();
         for CoverEntry { cover, .. } in self.covers_of(value.dot).filter(|entry| !entry.cover.is_fallback()) {

@@ -61,8 +61,8 @@ fn random_database(rng: &mut Rng) -> StoreHarness {
     cluster
 }
 
-/// Like `random_database`, but TTLs race with nothing. Each item then has one deadline, which is all
-/// that a line can hold.
+/// Like `random_database`, but TTLs race with nothing. Each item then has one deadline, which is
+/// all that a line can hold.
 fn database_with_ordered_ttls(rng: &mut Rng) -> StoreHarness {
     let mut cluster = StoreHarness::of_two();
     for _ in 0..125 {
