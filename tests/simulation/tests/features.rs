@@ -289,10 +289,8 @@ fn known_fault_folded_amounts_outlive_a_late_ttl() {
 }
 
 #[test]
-fn known_fault_observed_deletion_restores_a_captured_value() {
-    let report = run_seeds(2327..2328, None);
-    println!("{report}");
-    assert_eq!(report.violations.len(), 1, "the known fault has changed");
+fn removing_a_duplicate_does_not_restore_a_captured_value() {
+    assert_seeds_pass(&[2327, 27_010_423]);
 }
 
 #[test]
