@@ -74,7 +74,7 @@ class Caches {
   }
 
   /** Selects large entries, or small ones if there are no others. */
-  select(/** @type {Candidate[]} */ candidates, { excess = 0, includesSmall = true } = {}) {
+  select(/** @type {Candidate[]} */ candidates, { excess = 0, includesSmall = true, fraction = EVICTED_FRACTION }) {
     const large = candidates.filter(({ bytes }) => bytes > SMALL_BYTES_MAX);
     const eligible = large.length === 0 && includesSmall ? candidates : large;
     const wasHit = (/** @type {Candidate} */ { name }) => Number(this.#hits.has(name) || this.#olderHits.has(name));
@@ -85,7 +85,7 @@ class Caches {
         Number(a.isCounter) - Number(b.isCounter) ||
         a.expiresAt - b.expiresAt,
     );
-    let wanted = totalBytes(candidates) * EVICTED_FRACTION + (large.length > 0 ? excess : 0);
+    let wanted = totalBytes(candidates) * fraction + (large.length > 0 ? excess : 0);
     const last = eligible.findIndex(({ bytes }) => (wanted -= bytes) <= 0);
     return last < 0 ? eligible : eligible.slice(0, last + 1);
   }
@@ -199,8 +199,9 @@ export async function evictingCaches(db, write, options = {}) {
     const error = await fullness(write());
     if (!error) return;
     if (count === EVICTIONS_MAX) throw error;
-    // Concurrent writes share one eviction.
-    caches.forLogins ??= evictFromAll(db, caches, options).finally(() => (caches.forLogins = undefined));
+    // Concurrent writes share one eviction. If they keep using up its room, it takes all entries.
+    const fraction = count < EVICTIONS_MAX / 2 ? EVICTED_FRACTION : 1;
+    caches.forLogins ??= evictFromAll(db, caches, fraction, options).finally(() => (caches.forLogins = undefined));
     if (!(await caches.forLogins)) throw error;
   }
 }
@@ -209,10 +210,12 @@ export async function evictingCaches(db, write, options = {}) {
 async function evictFromAll(
   /** @type {Dayfly} */ db,
   /** @type {Caches} */ caches,
+  /** @type {number} */ fraction,
   /** @type {CallOptions} */ options,
 ) {
   const listings = [...caches.prefixes].map((prefix) => listCandidates(db, prefix, options).catch(ignoreForbidden));
-  const victims = caches.select((await Promise.all(listings)).flatMap((listing) => listing ?? []));
+  const candidates = (await Promise.all(listings)).flatMap((listing) => listing ?? []);
+  const victims = caches.select(candidates, { fraction });
   return deleteAll(db, victims, options).then(() => victims.length > 0, ignoreForbidden);
 }
 

@@ -134,16 +134,18 @@ class Eviction:
 
 def evicting_caches(client: Client, write: Callable[[], T]) -> T:
     """Runs a write that outranks cached data, such as a login. If the store is full, evicts and retries."""
-    for _ in range(_EVICTIONS_MAX):
+    for count in range(_EVICTIONS_MAX):
         try:
             return write()
         except Refused as error:
-            if error.code != "store_full" or not _evict_from_all(client):
+            # If concurrent writes keep using up the room, they take all entries.
+            fraction = _EVICTED_FRACTION if count < _EVICTIONS_MAX / 2 else 1
+            if error.code != "store_full" or not _evict_from_all(client, fraction):
                 raise
     return write()
 
 
-def _evict_from_all(client: Client) -> bool:
+def _evict_from_all(client: Client, fraction: float) -> bool:
     """Evicts from the client's caches and those with a default prefix. Returns whether it freed anything."""
     requests, candidates = CacheRequests(client, False), list[_Candidate]()
     for prefix in {DJANGO_PREFIX, _KEYV_PREFIX, *_prefixes_by_client.get(client, ())}:
@@ -152,7 +154,7 @@ def _evict_from_all(client: Client) -> bool:
         except Refused as error:
             if error.code != "forbidden":
                 raise
-    victims = _select(candidates, (), 0, includes_small=True)
+    victims = _select(candidates, (), 0, includes_small=True, fraction=fraction)
     try:
         _delete(requests, victims)
     except Refused as error:
@@ -179,7 +181,12 @@ def _list_candidates(requests: CacheRequests, prefix: str) -> list[_Candidate]:
 
 
 def _select(
-    candidates: list[_Candidate], hits: Container[str], excess: float, *, includes_small: bool
+    candidates: list[_Candidate],
+    hits: Container[str],
+    excess: float,
+    *,
+    includes_small: bool,
+    fraction: float = _EVICTED_FRACTION,
 ) -> list[_Candidate]:
     """Selects large entries, or small ones if there are no others."""
 
@@ -188,7 +195,7 @@ def _select(
         size_class = max(entry.bytes // 1024, 1).bit_length()
         return -size_class, entry.name in hits, entry.is_counter, entry.expires_at
 
-    wanted = sum(it.bytes for it in candidates) * _EVICTED_FRACTION
+    wanted = sum(it.bytes for it in candidates) * fraction
     if eligible := [it for it in candidates if it.bytes > SMALL_BYTES_MAX]:
         wanted += excess
     elif includes_small:
