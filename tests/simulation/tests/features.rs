@@ -272,7 +272,12 @@ fn whole_key_captures_a_total_that_replaced_the_listed_one() {
 
 #[test]
 fn capture_does_not_apply_a_deadline_from_before_the_write() {
-    assert_seeds_pass(&[1471]);
+    assert_seeds_pass(&[1471, 27_013_223]);
+}
+
+#[test]
+fn ttl_whose_values_have_expired_captures_nothing() {
+    assert_seeds_pass(&[27_010_957, 27_011_579, 27_013_120]);
 }
 
 #[test]
@@ -291,6 +296,16 @@ fn known_fault_folded_amounts_outlive_a_late_ttl() {
 #[test]
 fn removing_a_duplicate_does_not_restore_a_captured_value() {
     assert_seeds_pass(&[2327, 27_010_423]);
+}
+
+#[test]
+fn known_fault_expired_value_shows_until_repair() {
+    assert!(!run_seeds(27_011_390..27_011_391, None).violations.is_empty(), "the known fault has changed");
+}
+
+#[test]
+fn known_fault_new_ttl_of_a_key_applies_to_extended_items() {
+    assert!(!run_seeds(27_012_183..27_012_184, None).violations.is_empty(), "the known fault has changed");
 }
 
 #[test]

@@ -42,8 +42,12 @@ impl Ttls {
 
     fn may_capture(&self, store: &Store, cell: &Cell, ttl: &Deadline) -> bool {
         let is_running = !ttl.expiry.is_lifted && store.now() < ttl.expiry.at;
-        let has_expired_value = self.values.iter().any(|value| value.home == Some(ttl.span.born) && !value.is_visible);
-        is_running && !has_expired_value && self.founder(store, cell, ttl.span.born).is_some()
+        let born = ttl.span.born;
+        let mut expired = self.values.iter().filter(|value| !value.is_visible);
+        // A cover in a whole key also stands for earlier values, which its TTL was not set on.
+        let has_expired_value =
+            expired.any(|value| value.home == Some(born) || (!self.is_key && self.is_in(value, born)));
+        is_running && !has_expired_value && self.founder(store, cell, born).is_some()
     }
 
     /// Returns the entry with which a request began a generation, if what it was set on remains. A

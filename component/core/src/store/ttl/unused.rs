@@ -153,7 +153,7 @@ impl Ttls {
     }
 
     /// Returns whether `value` was written in the generation `born`, or is listed by it.
-    fn is_in(&self, value: &TimedValue, born: Timestamp) -> bool {
+    pub(super) fn is_in(&self, value: &TimedValue, born: Timestamp) -> bool {
         let mut covers = self.covers_of(value.dot).chain(self.covers_of_generation(value));
         value.cell_start().or(value.own.map(|own| own.span.born)) == Some(born)
             || covers.any(|entry| entry.cover.time == born)

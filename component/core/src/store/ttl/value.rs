@@ -110,7 +110,8 @@ impl Ttls {
     /// Returns when a value was written, unless its own deadline may be that of a later value.
     fn write_time(&self, value: &TimedValue) -> Option<Timestamp> {
         let is_replaced_by_next_write = !self.is_key && !self.leaf.is_counter();
-        value.cell_start().or(value.own.filter(|_| is_replaced_by_next_write).map(|own| own.span.written))
+        let own = value.own.filter(|own| is_replaced_by_next_write || own.dot.seq.0 == value.dot.seq.0 + 1);
+        value.cell_start().or(own.map(|own| own.span.written))
     }
 
     /// Iterates over the other generations whose TTL was set on the whole generation of `value`
