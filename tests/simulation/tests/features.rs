@@ -207,7 +207,7 @@ fn two_retried_expires_do_not_both_yield() {
 
 #[test]
 fn model_accepts_recognized_and_simultaneous_retries() {
-    assert_seeds_pass(&[14_000_190, 14_000_438, 18_005_330, 21_000_893]);
+    assert_seeds_pass(&[14_000_190, 14_000_438, 18_005_330, 21_000_893, 2768, 27_011_504, 27_012_242]);
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn write_keeps_the_ttl_of_a_value_that_is_still_missing() {
 
 #[test]
 fn collecting_a_cancelled_attempt_spares_the_other_one() {
-    assert_seeds_pass(&[101, 1123]);
+    assert_seeds_pass(&[101, 1123, 27_022_404]);
 }
 
 #[test]
@@ -277,7 +277,7 @@ fn capture_does_not_apply_a_deadline_from_before_the_write() {
 
 #[test]
 fn ttl_whose_values_have_expired_captures_nothing() {
-    assert_seeds_pass(&[27_010_957, 27_011_579, 27_013_120]);
+    assert_seeds_pass(&[27_010_957, 27_011_579, 27_013_120, 27_027_786]);
 }
 
 #[test]
@@ -299,13 +299,48 @@ fn removing_a_duplicate_does_not_restore_a_captured_value() {
 }
 
 #[test]
-fn known_fault_expired_value_shows_until_repair() {
-    assert!(!run_seeds(27_011_390..27_011_391, None).violations.is_empty(), "the known fault has changed");
+fn value_whose_deletion_was_missed_does_not_outlive_its_deadline() {
+    assert_seeds_pass(&[27_011_390]);
 }
 
 #[test]
-fn known_fault_new_ttl_of_a_key_applies_to_extended_items() {
-    assert!(!run_seeds(27_012_183..27_012_184, None).violations.is_empty(), "the known fault has changed");
+fn new_ttl_of_a_key_spares_the_items_of_an_earlier_generation() {
+    assert_seeds_pass(&[27_011_135, 27_012_183]);
+}
+
+#[test]
+fn retry_does_not_yield_to_an_older_ttl_than_it_replaced() {
+    assert_seeds_pass(&[27_012_834]);
+}
+
+#[test]
+fn model_accepts_a_deletion_that_overtakes_a_renewed_value() {
+    assert_seeds_pass(&[27_012_380, 27_012_440, 27_022_529]);
+}
+
+#[test]
+fn collection_does_not_restore_a_captured_value() {
+    assert_seeds_pass(&[27_021_464, 27_024_046, 27_025_206, 27_026_176]);
+}
+
+#[test]
+fn write_under_the_ttl_of_an_old_checkpoint_is_kept() {
+    assert_seeds_pass(&[27_020_746, 27_027_515]);
+}
+
+#[test]
+fn first_ttl_and_free_write_of_one_millisecond_stay_apart() {
+    assert_seeds_pass(&[27_023_036, 27_023_413, 27_025_718, 27_027_107, 27_027_191, 27_027_313]);
+}
+
+#[test]
+fn new_ttl_keeps_an_expired_value_whose_extension_is_in_transit() {
+    assert_seeds_pass(&[27_026_114, 27_027_015]);
+}
+
+#[test]
+fn window_captures_although_its_writer_has_an_expired_total() {
+    assert_seeds_pass(&[27_023_472]);
 }
 
 #[test]

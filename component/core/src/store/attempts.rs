@@ -95,11 +95,19 @@ impl Store {
 
     /// If `entry` cancels a duplicate increment, returns the record of that attempt. Collection
     /// removes them together, or it would be taken for a deletion, which applies to the other
-    /// attempts too.
+    /// attempts too. The record stays while another increment of the attempt counts.
     pub(super) fn record_cancelled_by(&self, entry: super::EntryRef) -> Option<Dot> {
         let is_repeat = self.cell_of(entry).leaf == DataType::Repeat;
         let repeat = is_repeat.then(|| Baseline::parse(self.payload(entry)).ok()).flatten()?;
-        self.retries.attempt_of(repeat.up_to).map(|(record, _)| record)
+        let (record, _) = self.retries.attempt_of(repeat.up_to)?;
+        let effect = Recorded::parse(self.payload(self.entry_of(record)?))?.2?;
+        let counts = |counter: Cell, increment: Dot| {
+            let is_folded = self.effective_sums(&counter).iter().any(|sum| sum.covers(increment.writer));
+            let is_stored = increment.seq.0 > self.deleted_up_to(&counter, increment.writer);
+            (is_stored || is_folded) && !self.has_repeat(&counter, increment)
+        };
+        let mut increments = effect.1.iter();
+        (!increments.any(|added| added.counter().is_some_and(|cell| counts(cell, added.dot(record))))).then_some(record)
     }
 
     /// Updates the retry index for an entry that was inserted, or removed if `is_removed` is set.

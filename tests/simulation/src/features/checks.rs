@@ -132,7 +132,11 @@ impl FeatureScenario<'_> {
         let (item, clocks) = (checker.item, self.cluster.now + 1..=self.cluster.now + self.limits.skew_ms);
         let is_agreed = (item.settled & checker.known.must) == item.all()
             && !item.ttls.any(|ttl| clocks.contains(&item.deadline(ttl)));
-        if is_agreed { states.may_be_expired - item.agreed_expired } else { EventSet::EMPTY }
+        // Collecting one attempt removes the others, and a replica that is cut off collects later.
+        let digest = &self.members[self.anchor.0].digest;
+        let has_one_state = self.cluster.living().iter().all(|node| self.members[node.0].digest == *digest);
+        let undecided = states.may_be_expired - item.agreed_expired;
+        undecided.filter(|write| is_agreed && (has_one_state || checker.attempts(write).len() == 1))
     }
 
     /// Reports a violation for an item, unless one was already reported. Items that expired or were

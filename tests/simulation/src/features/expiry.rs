@@ -134,13 +134,15 @@ impl ItemChecker<'_> {
     }
 
     /// Returns whether `ttl` is certainly in a generation of `write`. A value needs a TTL that
-    /// lists it, so nothing may remove that one (rule 7).
+    /// lists it, so nothing may remove that one. A cover omits its own generation, whose values can
+    /// therefore outlast a deletion of the TTL (rule 7).
     fn must_apply(&self, ttl: usize, write: usize) -> bool {
         let cover = self.placement(ttl);
         let is_listed = |own| cover.listed_generations.must.has(self.placement(own).root);
         let is_continued = |next| self.placement(next).root == cover.root && self.attempts(next).len() == 1;
         self.known.must.has(ttl)
             && cover.own == EventSet::of(ttl)
+            && !(self.may_share(ttl, write) && self.may_be_removed(ttl))
             && (cover.listed_values.must.has(write)
                 || (self.placement(write).own.all(is_listed)
                     && self.unaware_successors(ttl, write).all(is_continued)

@@ -152,6 +152,10 @@ impl ModelItem {
         if event.deadline.is_some() {
             self.ttls |= added;
         }
+        // A replica that started from an old checkpoint has not agreed, and may continue an old TTL.
+        if event.seen.may.intersects(self.ttls) && !event.seen.must.contains(self.settled) {
+            self.agreed_expired = EventSet::EMPTY;
+        }
         let attempts = self.attempts_of(event.request) | added;
         self.events.push(event);
         attempts.iter().for_each(|attempt| self.events[attempt].attempts = attempts);
@@ -253,10 +257,10 @@ impl<'i> ItemChecker<'i> {
         write_states
     }
 
-    /// Returns whether the request that overwrote `write` has another attempt that is dated before
-    /// it. Version 0.1.1 removes the value of such a late retry, so `write` must keep its copies.
+    /// Returns whether the request that overwrote `write` has another attempt that may be dated
+    /// before it. Version 0.1.1 removes the value of such a late retry, so `write` keeps its copies.
     fn seems_reordered(&self, write: usize) -> bool {
-        let is_dated_before = |other| self.attempts(write).all(|it| self.event(other).clock < self.event(it).clock);
+        let is_dated_before = |other| self.attempts(write).all(|it| self.event(other).clock <= self.event(it).clock);
         let overwrites = (self.item.writes & self.known.may) - self.attempts(write);
         overwrites.any(|by| self.may_erase(by, write) && (self.attempts(by) - EventSet::of(by)).any(is_dated_before))
     }

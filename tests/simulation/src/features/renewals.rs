@@ -131,7 +131,9 @@ impl FeatureScenario<'_> {
         }
         // An `expire` of a missing key and a recognized retry must have no effect.
         let is_known = has_record || self.members[node.0].known[item].must.has(request.id);
-        if response.status == 200 && !is_known && (existed || !is_expire) {
+        // Such a retry still dates its request, and a slower clock can make it the first attempt.
+        let may_be_first = request.id != id && self.cluster.now <= self.checker(node, item).latest_time(request.id);
+        if response.status == 200 && !is_known && (existed || !is_expire || may_be_first) {
             self.report.count(Situation::ExpireRetried, request.id != id);
             self.record_renewal(node, index, &request);
             if is_expire && request.id == id {

@@ -44,10 +44,15 @@ impl Ttls {
         let is_running = !ttl.expiry.is_lifted && store.now() < ttl.expiry.at;
         let born = ttl.span.born;
         let mut expired = self.values.iter().filter(|value| !value.is_visible);
-        // A cover in a whole key also stands for earlier values, which its TTL was not set on.
-        let has_expired_value =
-            expired.any(|value| value.home == Some(born) || (!self.is_key && self.is_in(value, born)));
+        let has_expired_value = expired.any(|value| value.home == Some(born) || self.lists(store, born, value));
         is_running && !has_expired_value && self.founder(store, cell, born).is_some()
+    }
+
+    /// Returns whether a cover of the generation `born` lists `value`, or an earlier total of it.
+    fn lists(&self, store: &Store, born: Timestamp, value: &TimedValue) -> bool {
+        let total = counter_of(store, value).map(|cell| total_name(cell, value.dot));
+        let covers = [value.dot].into_iter().chain(total).flat_map(|dot| self.covers_of(dot));
+        covers.chain(self.covers_of_generation(value)).any(|entry| entry.cover.time == born)
     }
 
     /// Returns the entry with which a request began a generation, if what it was set on remains. A

@@ -134,13 +134,19 @@ impl Ttls {
         of_writer.filter(|deadline| deadline.follows_write)
     }
 
-    /// Iterates over the covers of `dot`. In a whole key, a dot stands for the earlier ones too.
+    /// Iterates over the covers of `dot`. In a whole key, a listed dot also stands for the earlier
+    /// values that have the same deadline.
     pub(super) fn covers_of(&self, dot: Dot) -> impl Iterator<Item = &CoverEntry> {
         let includes_earlier = self.is_key && !is_generation_name(dot);
-        let stands_for_it =
+        let may_stand_for_it =
             move |listed: &&ListedDot| listed.dot == dot || (includes_earlier && listed.dot.writer == dot.writer);
-        let from = self.listed.partition_point(|listed| listed.dot < dot);
-        self.listed[from..].iter().take_while(stands_for_it).map(|listed| &self.covers[listed.cover])
+        let stands_for_it = move |listed: &&ListedDot| {
+            listed.dot == dot
+                || self.covers[listed.cover].dot.writer.merges_ttls()
+                || self.own_deadline(dot).is_none_or(|own| listed.dot <= own.dot)
+        };
+        let later = &self.listed[self.listed.partition_point(|listed| listed.dot < dot)..];
+        later.iter().take_while(may_stand_for_it).filter(stands_for_it).map(|listed| &self.covers[listed.cover])
     }
 
     /// In a whole key, returns the sequence numbers around `value` that no deadline or cover

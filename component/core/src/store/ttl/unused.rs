@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use super::entries::{CoverEntry, Deadline, is_generation_name};
 use super::{GRACE_MS, TimedValue, Ttls};
-use crate::ids::dot::Dot;
+use crate::ids::dot::{Dot, Seq};
 use crate::store::Store;
 use crate::time::Timestamp;
-use crate::values::cell::Cell;
+use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{Cover, LifetimeSpan};
 
 /// The minimum time after a deadline before a peer may remove the expired entries: `GRACE_MS` minus
@@ -69,6 +69,15 @@ impl Ttls {
             !may_be_collected(entry.at.min(applying), store.now())
         };
         self.unused(store, cell).into_iter().filter(is_recent).map(|entry| entry.dot).collect()
+    }
+
+    /// Returns the value that was written with the deadline `dot`, if every write adds one.
+    pub fn value_written_with(&self, dot: Dot) -> Option<Dot> {
+        use DataType::{DwFlag, EwFlag, LwwRegister, MvRegister, OrSet, RwSet};
+        let always_writes = matches!(self.leaf, LwwRegister | MvRegister | EwFlag | DwFlag | OrSet | RwSet);
+        let follows_value = |deadline: &Deadline| deadline.dot == dot && deadline.follows_write;
+        let is_known = always_writes && !self.is_key && !dot.writer.merges_ttls();
+        (is_known && self.deadlines.iter().any(follows_value)).then(|| Dot { seq: Seq(dot.seq.0 - 1), ..dot })
     }
 
     /// Iterates over the entries that stand for values which may still arrive.
