@@ -3,8 +3,9 @@
 
 use std::borrow::Cow;
 
-/// The id in [`RequestError::LeasePending`] for a request whose deletion has begun.
-pub(crate) const DELETING: u64 = 1;
+mod wait;
+
+pub use self::wait::Wait;
 
 /// The maximum number of characters of client input that an error message quotes.
 const QUOTE_MAX_CHARS: usize = 64;
@@ -101,9 +102,8 @@ pub enum RequestError {
     Insufficient(String),
     /// The replica cannot currently reserve enough of a bounded counter's value for the decrement.
     NoRights,
-    /// A bounded-counter decrement is still waiting for its lease, or a fresh read for its probe,
-    /// or a large deletion is in progress. Holds the id with which the host retries the request.
-    LeasePending(u64),
+    /// The request must wait. The host repeats it with the id of the wait.
+    Pending(Wait),
     /// No view has this name.
     NoSuchView,
     /// No trigger has this name.
@@ -195,7 +195,7 @@ impl RequestError {
             Self::WrongOperation(_) => (422, "wrong_operation"),
             Self::BadValue(_) => (422, "bad_value"),
             Self::KeyReused | Self::KeyOutdated => (422, "key_reused"),
-            Self::NotYet | Self::CutOff | Self::NotFresh | Self::LeasePending(_) => (503, "not_yet"),
+            Self::NotYet | Self::CutOff | Self::NotFresh | Self::Pending(_) => (503, "not_yet"),
             Self::Busy | Self::SlowBroker => (503, "busy"),
             Self::NotGrouped => (503, "not_grouped"),
             Self::NoRights => (503, "no_rights"),
@@ -258,12 +258,7 @@ impl RequestError {
                 confirm the counter lease; try again"
                 .into(),
             Self::NotGrouped => "this call cannot run in its group, so nothing was applied; send it alone".into(),
-            Self::LeasePending(DELETING) => "the deletion is in progress; send the request again to wait for it".into(),
-            Self::LeasePending(_) => {
-                "the counter lease for this decrement is still pending, so nothing was applied; send \
-                the request again"
-                    .into()
-            }
+            Self::Pending(wait) => wait.message().into(),
             Self::NoSuchView => "the view does not exist on this replica; define it with PUT".into(),
             Self::NoSuchTrigger => "the trigger does not exist on this replica; define it with PUT".into(),
             Self::ViewTooLarge => {

@@ -156,6 +156,24 @@ fn awaited_frame_has_every_applied_write() {
 }
 
 #[test]
+fn write_does_not_overtake_a_deferred_one() {
+    let mut stepped = start("a", 1);
+    let set = |key: &str, value: Value| json!({"type": "lwwregister", "key": key, "set": value});
+    let batch = |operations: &[Value]| json!({"method": "POST", "path": "/v1/batch", "body": operations});
+    let large = |key| batch(&[set(key, "x".repeat(40_000).into())]);
+    let calls = [
+        large("a"),
+        large("b"),
+        batch(&[set("b", 1.into()), set("c", 1.into())]),
+        batch(&[set("c", 2.into())]),
+        batch(&[set("a", 3.into())]),
+    ];
+    let (response, results) = send_group(&mut stepped, 1, WRITES, &calls);
+    assert_eq!(Vec::from_iter(results.iter().map(is_deferred)), [false, true, true, true, false]);
+    assert_eq!(serde_json::from_slice::<Value>(&response.body).unwrap()["ordered"], true);
+}
+
+#[test]
 fn call_that_needs_a_lease_starts_nothing() {
     let mut stepped = start("a", 1);
     stepped.request(1, "POST", "/v1/data/bcounter/stock", r#"{"increment":5}"#);

@@ -282,7 +282,7 @@ fn ttl_whose_values_have_expired_captures_nothing() {
 
 #[test]
 fn expired_loser_does_not_shorten_the_ttl_of_a_later_write() {
-    assert_seeds_pass(&[332, 1452]);
+    assert_seeds_pass(&[332, 1452, 27_032_857]);
 }
 
 /// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
@@ -300,7 +300,7 @@ fn removing_a_duplicate_does_not_restore_a_captured_value() {
 
 #[test]
 fn value_whose_deletion_was_missed_does_not_outlive_its_deadline() {
-    assert_seeds_pass(&[27_011_390]);
+    assert_seeds_pass(&[27_011_390, 27_029_336]);
 }
 
 #[test]
@@ -341,6 +341,26 @@ fn new_ttl_keeps_an_expired_value_whose_extension_is_in_transit() {
 #[test]
 fn window_captures_although_its_writer_has_an_expired_total() {
     assert_seeds_pass(&[27_023_472]);
+}
+
+#[test]
+fn write_keeps_the_cover_of_a_generation_that_is_still_missing() {
+    assert_seeds_pass(&[27_028_840, 27_030_033]);
+}
+
+#[test]
+fn new_ttl_applies_to_every_value_and_generation_that_it_saw() {
+    assert_seeds_pass(&[27_029_846, 27_030_836, 27_031_833]);
+}
+
+#[test]
+fn total_from_before_a_ttl_does_not_join_its_writers_next_window() {
+    assert_seeds_pass(&[27_032_776]);
+}
+
+#[test]
+fn model_accepts_late_captures_and_collections() {
+    assert_seeds_pass(&[27_028_052, 27_033_868]);
 }
 
 #[test]

@@ -170,7 +170,8 @@ impl GroupResults {
     }
 
     pub fn finish(mut self) -> ApiResponse {
-        self.append(&[b"]}"]);
+        // Up to 0.2.0, a write could overtake one that was not applied.
+        self.append(&[br#"],"ordered":true}"#]);
         ApiResponse::json(200, self.body)
     }
 

@@ -153,8 +153,8 @@ impl ApiResponse {
         if let RequestError::BadMethod(allowed) = error {
             response.headers.push(("allow".to_owned(), allowed.clone()));
         }
-        if let RequestError::LeasePending(claim) = error {
-            response.headers.push((LEASE.to_owned(), claim.to_string()));
+        if let RequestError::Pending(wait) = error {
+            response.headers.push((LEASE.to_owned(), wait.id().to_string()));
         }
         if matches!(
             error,

@@ -6,7 +6,7 @@ use super::node::writes::{AppliedWrite, FrameSharing};
 use super::{Replica, folding, idempotency, tokens, views};
 use crate::api::{ApiResponse, SessionToken, WriteResponseKind};
 use crate::effect::FrameId;
-use crate::error::{DELETING, RequestError};
+use crate::error::{RequestError, Wait};
 use crate::ids::dot::Seq;
 use crate::ids::observed::ObservedContext;
 use crate::time::{Timestamp, Turn};
@@ -37,7 +37,10 @@ impl Replica {
             // The response to a retry waits for the frame of its first attempt.
             return Err(RequestError::NotGrouped);
         }
-        if earlier.is_none() && *claim != Some(DELETING) && (self.node.outbox.is_busy() || self.node.log.is_full()) {
+        if earlier.is_none()
+            && !Wait::Deletion.is_claimed_by(*claim)
+            && (self.node.outbox.is_busy() || self.node.log.is_full())
+        {
             return Err(RequestError::Busy);
         }
         let writer = self.node.own_writer(turn);

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use super::node::Node;
-use crate::error::{DELETING, RequestError};
+use crate::error::{RequestError, Wait};
 use crate::ids::observed::ObservedContext;
 use crate::time::Turn;
 use crate::types::operation::Operation;
@@ -49,9 +49,9 @@ impl Deletions {
         claim: Option<u64>,
     ) -> Result<(), RequestError> {
         if self.0.iter().any(|it| it.operation == *operation && it.observed.as_ref() == observed) {
-            return Err(RequestError::LeasePending(DELETING));
+            return Err(RequestError::Pending(Wait::Deletion));
         }
-        if claim == Some(DELETING) || !node.is_awake {
+        if Wait::Deletion.is_claimed_by(claim) || !node.is_awake {
             return Ok(());
         }
         let Some(rest) = Removal::if_large(&node.store, &operation.0, operation.1, &operation.2) else { return Ok(()) };
@@ -59,7 +59,7 @@ impl Deletions {
             return Err(RequestError::Busy);
         }
         self.0.push_back(Deletion { operation: operation.clone(), observed: observed.cloned(), rest });
-        Err(RequestError::LeasePending(DELETING))
+        Err(RequestError::Pending(Wait::Deletion))
     }
 
     /// Removes one slice of the oldest deletion.

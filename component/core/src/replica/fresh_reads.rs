@@ -14,7 +14,7 @@ use super::node::barrier::{Barrier, BarrierMark, PROBE_MS};
 use super::node::inbox_check::{combiner_probe, combiner_response};
 use crate::api::{BrokerNeed, Freshness};
 use crate::effect::Route;
-use crate::error::RequestError;
+use crate::error::{RequestError, Wait};
 use crate::time::{Timestamp, Turn};
 use crate::wire::frame::FrameBody;
 
@@ -117,7 +117,7 @@ impl FreshReads {
         };
         match (freshness, self.rounds.contains_key(&id)) {
             (Freshness::BestEffort, _) if is_outage => Ok(false),
-            (_, true) => Err(RequestError::LeasePending(id)),
+            (_, true) => Err(RequestError::Pending(Wait::FreshRead(id))),
             (Freshness::BestEffort, false) => Err(RequestError::SlowBroker),
             (Freshness::Required, false) => Err(RequestError::NotFresh),
         }

@@ -2,6 +2,9 @@
 //!
 //! A response can wait for only one frame, so all writes of a group share one. A call that cannot
 //! be part of it, or that would have to wait, is not applied. The client then sends it alone.
+//! Nor are the later writes to its keys, which would overtake it.
+
+use std::collections::BTreeSet;
 
 use super::Replica;
 use super::node::writes::FrameSharing;
@@ -12,11 +15,28 @@ use crate::error::RequestError;
 use crate::http::Request;
 use crate::time::Turn;
 use crate::types::rights;
+use crate::values::cell::DataType;
 
 /// Once the results have this size, the remaining calls are not run.
 const RESULTS_MAX_BYTES: usize = 256 << 10;
 /// An estimate of what a write adds to a frame, apart from its path and body.
 const WRITE_OVERHEAD_BYTES: usize = 160;
+
+/// The keys of the writes that their client must send again.
+#[derive(Default)]
+struct DeferredKeys(BTreeSet<(String, DataType)>);
+
+impl DeferredKeys {
+    fn admit(&self, call: ApiCall) -> Result<ApiCall, RequestError> {
+        let would_overtake = !self.0.is_empty() && written_keys(&call).any(|key| self.0.contains(&key));
+        if would_overtake { Err(RequestError::NotGrouped) } else { Ok(call) }
+    }
+}
+
+fn written_keys(call: &ApiCall) -> impl Iterator<Item = (String, DataType)> {
+    let operations = if let CallKind::Write { operations, .. } = &call.kind { &operations[..] } else { &[] };
+    operations.iter().map(|(name, data_type, _)| (name.clone(), *data_type))
+}
 
 impl Replica {
     /// `shared` has the headers of the group.
@@ -31,8 +51,9 @@ impl Replica {
         }
         self.node.writer.sharing = FrameSharing::Undecided;
         let (mut results, mut after, mut has_written) = (GroupResults::default(), None, false);
+        let mut deferred = DeferredKeys::default();
         for request in &group.calls {
-            let call = group.kind.parse_call(request);
+            let call = group.kind.parse_call(request).and_then(|call| deferred.admit(call));
             match call.and_then(|call| self.run_grouped(call, &shared, results.bytes(), turn)) {
                 Ok((mut response, frame)) => {
                     if let Some(token) = response.token.take() {
@@ -41,7 +62,13 @@ impl Replica {
                     after = frame.or(after);
                     results.push(&response);
                 }
-                Err(error) => results.push(&ApiResponse::error(&error)),
+                Err(error) => {
+                    let response = ApiResponse::error(&error);
+                    if response.status == 503 {
+                        deferred.0.extend(group.kind.parse_call(request).iter().flat_map(written_keys));
+                    }
+                    results.push(&response);
+                }
             }
         }
         if let FrameSharing::Frame(frame) = std::mem::take(&mut self.node.writer.sharing) {
@@ -79,7 +106,7 @@ impl Replica {
             ..call
         };
         match self.handle_call(call, turn) {
-            Err(RequestError::LeasePending(_)) => Err(RequestError::NotGrouped),
+            Err(RequestError::Pending(_)) => Err(RequestError::NotGrouped),
             Err(RequestError::ValueTooLarge) if used_bytes > 0 => Err(RequestError::NotGrouped),
             result => result,
         }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::node::barrier::{BarrierMark, PROBE_MS};
 use super::node::{Node, found_values};
 use crate::api::BrokerNeed;
-use crate::error::RequestError;
+use crate::error::{RequestError, Wait};
 use crate::ids::dot::Dot;
 use crate::time::{Timestamp, Turn};
 use crate::types::idempotency::IdempotencyKey;
@@ -23,9 +23,6 @@ use crate::types::retries::{self, Retried};
 use crate::values::cell::DataType;
 use crate::wire::formats::Formats;
 
-/// The `dayfly-lease` id that marks a request whose rejection is being delayed. Real
-/// bounded-counter leases use random ids.
-pub const HELD: u64 = 0;
 /// How long a rejection is delayed at most. After that, the client gets a retryable error.
 const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
 const WAITING_MAX: usize = 1_000;
@@ -85,12 +82,12 @@ impl Idempotency {
             return Err(RequestError::CutOff);
         }
         if !self.held.contains_key(key) {
-            if claim == Some(HELD) || self.held.len() >= WAITING_MAX {
+            if Wait::Retry.is_claimed_by(claim) || self.held.len() >= WAITING_MAX {
                 return Err(RequestError::CutOff);
             }
             self.held.insert(key.clone(), (node.barrier.mark(), now));
         }
-        Err(RequestError::LeasePending(HELD))
+        Err(RequestError::Pending(Wait::Retry))
     }
 
     /// Returns the error for a write that has an idempotency key and failed a check.
@@ -111,7 +108,7 @@ impl Idempotency {
             return error;
         }
         let waiting = self.held.remove(&key);
-        let has_timed_out = waiting.is_none() && claim == Some(HELD);
+        let has_timed_out = waiting.is_none() && Wait::Retry.is_claimed_by(claim);
         if !node.can_decide() || node.outage.is_active() || has_timed_out || self.held.len() >= WAITING_MAX {
             return RequestError::NotYet;
         }
@@ -120,7 +117,7 @@ impl Idempotency {
             return error;
         }
         self.held.insert(key, (mark, began));
-        RequestError::LeasePending(HELD)
+        RequestError::Pending(Wait::Retry)
     }
 
     /// Resolves requests that two replicas have both applied. Duplicate entries are removed at

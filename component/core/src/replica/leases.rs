@@ -15,12 +15,11 @@ use std::collections::BTreeMap;
 
 use self::spends::{Spend, UnconfirmedSpends};
 use super::corrections::Corrections;
-use super::idempotency::HELD;
 use super::node::Node;
 use super::node::barrier::BarrierMark;
 use crate::dissemination::outbox::PendingWrite;
 use crate::effect::{FrameId, PublishOutcome, Receipt, Route};
-use crate::error::{BatchLimit, RequestError};
+use crate::error::{BatchLimit, RequestError, Wait};
 use crate::ids::dot::Dot;
 use crate::ids::intervals::DotSet;
 use crate::store::Write;
@@ -106,7 +105,7 @@ impl LeaseClaims {
     /// Acquires a lease for each bounded-counter decrement in `operations`, and attaches it to the
     /// operation.
     ///
-    /// Returns [`RequestError::LeasePending`] while the leases are pending. After any other result,
+    /// Returns [`RequestError::Pending`] while the leases are pending. After any other result,
     /// the caller must end the pending request that `number` identifies, which releases its leases.
     pub fn acquire(
         &mut self,
@@ -128,7 +127,7 @@ impl LeaseClaims {
             let is_own = |lease| self.open.values().any(|claim| claim.leases.contains(&lease));
             rights::check(&node.store, &needs, turn.now, is_own)?;
         }
-        let number = match number.filter(|number| *number != HELD) {
+        let number = match number.filter(|number| *number != Wait::Retry.id()) {
             Some(number) => number,
             None => *number.insert(self.begin_claim(node, &needs, turn)?),
         };
@@ -160,7 +159,7 @@ impl LeaseClaims {
             LeaseClaimStage::Waiting => node.refresh_from_bucket(POLL_MS, turn.now),
             LeaseClaimStage::Publishing(_) | LeaseClaimStage::Confirmed(_) => {}
         }
-        Err(RequestError::LeasePending(number))
+        Err(RequestError::Pending(Wait::Lease(number)))
     }
 
     /// Removes the expired leases of other requests, if `needs` cannot be met otherwise.

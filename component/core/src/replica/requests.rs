@@ -7,7 +7,7 @@ use crate::api::{
     explain_missing_key, openapi,
 };
 use crate::effect::{FrameId, Route};
-use crate::error::{DELETING, RequestError};
+use crate::error::{RequestError, Wait};
 use crate::time::{Timestamp, Turn};
 use crate::types::rights;
 use crate::values::catalog::SystemCatalog;
@@ -34,7 +34,7 @@ impl Replica {
         self.claims.is_revocable = self.node.bucket.is_some() && !call.broker.is_optional();
         let result = self.execute_call(call, &mut claim, turn);
         if let Some(number) =
-            claim.filter(|number| !matches!(result, Err(RequestError::LeasePending(held)) if held == *number))
+            claim.filter(|number| !matches!(result, Err(RequestError::Pending(wait)) if wait.id() == *number))
         {
             self.claims.end(&mut self.node, number, turn);
         }
@@ -73,7 +73,7 @@ impl Replica {
                 let key = call
                     .idempotency_key
                     .map(|key| idempotency::scoped(&self.node, key, call.scope.as_deref(), turn.now));
-                if let Some(key) = key.as_ref().filter(|_| *claim != Some(DELETING)) {
+                if let Some(key) = key.as_ref().filter(|_| !Wait::Deletion.is_claimed_by(*claim)) {
                     self.idempotency.admit(&mut self.node, key, (call.broker, *claim), turn.now)?;
                     if key.is_retry && call.broker != BrokerNeed::Optional {
                         self.retry_barrier.admit(&mut self.node, &mut self.fresh_reads, key, claim, turn.now)?;

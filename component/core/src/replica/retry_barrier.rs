@@ -6,10 +6,9 @@
 use std::collections::BTreeMap;
 
 use super::fresh_reads::{BEST_EFFORT_MS, FreshReads};
-use super::idempotency::HELD;
 use super::node::Node;
 use crate::api::{BrokerNeed, Freshness};
-use crate::error::RequestError;
+use crate::error::{RequestError, Wait};
 use crate::time::Timestamp;
 use crate::types::idempotency::IdempotencyKey;
 
@@ -47,7 +46,7 @@ impl RetryBarrier {
     ) -> Result<(), RequestError> {
         let waiting = match (self.0.remove(&key.key), *claim) {
             (_, None) => None,
-            (Some(waiting), Some(HELD)) => Some(waiting),
+            (Some(waiting), claim) if Wait::Retry.is_claimed_by(claim) => Some(waiting),
             // The wait is over, and the request may be waiting for something else.
             (_, Some(_)) => return Ok(()),
         };
@@ -56,12 +55,12 @@ impl RetryBarrier {
             return Ok(());
         }
         let wanted = (Freshness::BestEffort, BrokerNeed::Required);
-        let Err(RequestError::LeasePending(round)) =
+        let Err(RequestError::Pending(Wait::FreshRead(round))) =
             fresh_reads.admit(node, wanted, waiting.as_ref().map(|it| it.round), now)
         else {
             return Ok(());
         };
         self.0.insert(key.key.clone(), waiting.unwrap_or(WaitingRetry { round, began: now }));
-        Err(RequestError::LeasePending(HELD))
+        Err(RequestError::Pending(Wait::Retry))
     }
 }

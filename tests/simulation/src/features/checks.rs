@@ -135,8 +135,8 @@ impl FeatureScenario<'_> {
         // Collecting one attempt removes the others, and a replica that is cut off collects later.
         let digest = &self.members[self.anchor.0].digest;
         let has_one_state = self.cluster.living().iter().all(|node| self.members[node.0].digest == *digest);
-        let undecided = states.may_be_expired - item.agreed_expired;
-        undecided.filter(|write| is_agreed && (has_one_state || checker.attempts(write).len() == 1))
+        let is_final = has_one_state || item.writes.all(|write| checker.attempts(write).len() == 1);
+        if is_agreed && is_final { states.may_be_expired - item.agreed_expired } else { EventSet::EMPTY }
     }
 
     /// Reports a violation for an item, unless one was already reported. Items that expired or were

@@ -355,6 +355,7 @@ impl FeatureScenario<'_> {
                 if now + self.limits.skew_ms < deadline {
                     awake
                         .iter()
+                        .filter(|node| self.members[node.0].is_complete)
                         .map(must)
                         .filter(|known| known.has(number))
                         .for_each(|known| event.merged_with |= known);

@@ -81,13 +81,14 @@ impl ItemChecker<'_> {
         starts.filter(|start| event.is_during_upgrade || event.at <= self.latest_time(start))
     }
 
-    /// Lists the values and generations that the replica shows. With `ttl_if_none`, those are only
-    /// the values without a TTL (rule 3).
+    /// Lists the values and generations that the replica shows after `event`. With `ttl_if_none`,
+    /// those are only the values without a TTL (rule 3).
     fn add_cover(&self, event: &ItemEvent, fates: &Fates, placement: &mut Placement) {
         let is_listed = |ttl| !event.is_if_none || self.item.deadline(ttl) == NEVER;
         let may = placement.shown.may.filter(|write| fates.ttls(write).any(is_listed));
         let must = (event.unexpired.must & may).filter(|write| fates.ttls(write).all(is_listed));
-        let roots = (must & placement.shown.must).flat_map(|write| EventSet::of(self.placement(write).root));
+        let kept = (must & placement.shown.must).filter(|_| event.value.is_none() || !self.overwrites());
+        let roots = kept.flat_map(|write| EventSet::of(self.placement(write).root));
         placement.listed_values = EventBounds { must, may };
         placement.listed_generations = EventBounds {
             must: roots | EventSet::of(placement.root),

@@ -45,7 +45,8 @@ impl Ttls {
         let born = ttl.span.born;
         let mut expired = self.values.iter().filter(|value| !value.is_visible);
         let has_expired_value = expired.any(|value| value.home == Some(born) || self.lists(store, born, value));
-        is_running && !has_expired_value && self.founder(store, cell, born).is_some()
+        let has_value = !has_expired_value || self.visible().any(|value| value.was_put_in(born));
+        is_running && has_value && self.founder(store, cell, born).is_some()
     }
 
     /// Returns whether a cover of the generation `born` lists `value`, or an earlier total of it.

@@ -71,13 +71,18 @@ impl Ttls {
         self.unused(store, cell).into_iter().filter(is_recent).map(|entry| entry.dot).collect()
     }
 
-    /// Returns the value that was written with the deadline `dot`, if every write adds one.
-    pub fn value_written_with(&self, dot: Dot) -> Option<Dot> {
+    /// Returns the values that the entry `dot` was certainly set on. Omits counter totals, whose
+    /// removal alone would be taken for a deletion.
+    pub fn values_of_entry(&self, dot: Dot) -> Vec<Dot> {
         use DataType::{DwFlag, EwFlag, LwwRegister, MvRegister, OrSet, RwSet};
+        if self.is_key || self.leaf.is_counter() || dot.writer.merges_ttls() {
+            return Vec::new();
+        }
         let always_writes = matches!(self.leaf, LwwRegister | MvRegister | EwFlag | DwFlag | OrSet | RwSet);
-        let follows_value = |deadline: &Deadline| deadline.dot == dot && deadline.follows_write;
-        let is_known = always_writes && !self.is_key && !dot.writer.merges_ttls();
-        (is_known && self.deadlines.iter().any(follows_value)).then(|| Dot { seq: Seq(dot.seq.0 - 1), ..dot })
+        let follows_value = always_writes && self.deadlines.iter().any(|it| it.dot == dot && it.follows_write);
+        let listed = self.covers.iter().filter(|entry| entry.dot == dot).flat_map(|entry| &entry.cover.dots);
+        let written = follows_value.then(|| Dot { seq: Seq(dot.seq.0 - 1), ..dot });
+        listed.copied().filter(|listed| !is_generation_name(*listed)).chain(written).collect()
     }
 
     /// Iterates over the entries that stand for values which may still arrive.
@@ -122,13 +127,16 @@ impl Ttls {
 
     /// Returns the entries that a write must leave to collection, because they may apply to values
     /// that are missing here. Unlike a first TTL, a changed one names no dot that would show that.
-    /// These are the TTLs of the generations that have no value, or have ended after a change.
+    /// These are the TTLs of the generations that have no value, or have ended after a change, and
+    /// the covers that list a generation without a value.
     pub fn spared_by_write(&self, now: Timestamp) -> Vec<Dot> {
         let has_value = |born: Timestamp| {
             let is_in = |deadline: Option<Deadline>| deadline.is_some_and(|deadline| deadline.span.born == born);
             self.values.iter().any(|value| value.home == Some(born) || is_in(value.ttl) || is_in(value.own))
         };
-        let mut entries = Vec::new();
+        let is_empty_generation = |name: &Dot| is_generation_name(*name) && !has_value(Timestamp(name.seq.0));
+        let listing = self.covers.iter().filter(|entry| entry.cover.dots.iter().any(is_empty_generation));
+        let mut entries: Vec<Dot> = listing.map(|entry| entry.dot).collect();
         for ttl in self.generations.iter().filter(|ttl| !ttl.expiry.is_unbounded()) {
             let LifetimeSpan { born, written } = ttl.span;
             if !has_value(born) || (written > born && !ttl.outlasts(now)) {

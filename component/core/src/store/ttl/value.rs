@@ -50,7 +50,9 @@ impl TimedValue {
 impl Ttls {
     /// Evaluates the value `dot`, which need not be live.
     pub fn value(&self, dot: Dot, cell_generation: u64, now: Timestamp) -> TimedValue {
-        let own = self.own_deadline(dot);
+        // A cover lists the totals from before a counter's first TTL, so no deadline stands for them.
+        let is_unbound = self.leaf.is_counter() && !self.is_key && cell_generation == 0 && !dot.writer.merges_ttls();
+        let own = self.own_deadline(dot).filter(|_| !is_unbound);
         let mut value = TimedValue {
             dot,
             cell_generation,
