@@ -128,7 +128,8 @@ impl IdempotencyKey {
     }
 
     /// Returns whether this key has a sequence number, higher than any recorded for its client. If
-    /// so, the request is neither a retry nor a delayed duplicate.
+    /// so, the request is neither a retry nor a delayed duplicate. Notes the record to replace, which
+    /// saves [`Self::write_record`] a search.
     pub fn look_up(&mut self, store: &Store) -> bool {
         let Some((client, own)) = request::sequence(self.key.as_bytes()) else { return false };
         let records = records_of(store, client);
