@@ -54,6 +54,7 @@ fn seeds_that_found_faults_pass() {
         (3_338, "a replica that missed a deletion applies its deadline to the next generation"),
         (7_551, "a bounded counter continues a deleted window"),
         (7_611, "an increment is written again after folding, without its deadline"),
+        (27_054_654, "an item is written again after folding, without the cover of its key"),
         (103_902, "a bootstrap search ends during an outage"),
         (308_651, "a bootstrap search sends nothing, and misses an outage"),
         (300_517, "an old digest completes a bootstrap"),
