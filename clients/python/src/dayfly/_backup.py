@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from ._cluster import Request
 from ._drivers import Plan
 from ._errors import DayflyError
-from ._retries import Requester
+from ._requester import Requester
 from ._values import to_json
 
 # Most batches of this many characters fit in one frame. The others are halved.

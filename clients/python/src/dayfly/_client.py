@@ -20,7 +20,7 @@ from ._limiter import Algorithm, Limiter
 from ._loss import LossDetector
 from ._methods import M, call, stream
 from ._pages import read_pages
-from ._retries import Requester, Watched
+from ._requester import Requester, Watched
 from ._session import Session
 from ._values import (
     Fresh,

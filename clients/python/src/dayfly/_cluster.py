@@ -55,6 +55,8 @@ class Request:
     is_write: bool = False
     # Whether some attempt at this write may have been applied.
     in_doubt: bool = False
+    # Whether the client chose the idempotency key.
+    has_generated_key: bool = False
     # Replaces the URL of the replica.
     base: str | None = None
     # For a poll of shared watches, the seconds for which the replica may hold it.

@@ -7,7 +7,7 @@ from ._cluster import Request, check_seconds
 from ._drivers import Plan
 from ._handles import Handle, segment
 from ._methods import Bound, M, call, stream
-from ._retries import Watched
+from ._requester import Watched
 from ._values import Fresh, Operation, TriggerInfo, as_batch, to_json, to_trigger
 
 _Object = Mapping[str, Any]

@@ -23,7 +23,8 @@ from ._drivers import Open, Plan, Receive, Resolve, Sleep, resume
 from ._errors import DayflyError, Refused, SessionLost
 from ._events import EventParser
 from ._lock import LOCK
-from ._retries import Requester, backoff
+from ._requester import Requester
+from ._retries import backoff
 from ._values import to_json
 
 # The server's limit for one request, and half of nginx's default limit for a request body.

@@ -12,7 +12,7 @@ from ._drivers import Emit, Plan, StreamPlan, T
 from ._errors import OutcomeUnknown
 from ._methods import Bound, M, call, stream, write
 from ._pages import read_rest, read_whole
-from ._retries import Watched
+from ._requester import Watched
 from ._values import (
     Fresh,
     Item,

@@ -11,6 +11,8 @@ from collections import deque
 from contextlib import suppress
 from typing import NamedTuple
 
+KEY = "idempotency-key"
+RETRY = "dayfly-retry"
 SEQUENCED = "dayfly-seq:"
 # Ids idle for longer than this are discarded, since the process may have been restored from a
 # snapshot and share them with a copy of itself.

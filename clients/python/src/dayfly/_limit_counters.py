@@ -8,7 +8,7 @@ from ._cluster import Request
 from ._drivers import Plan
 from ._errors import DayflyError
 from ._limiter import FixedWindow, limit_key
-from ._retries import Requester
+from ._requester import Requester
 
 # The count and the remaining seconds of the previous period, and then those of the current one.
 Periods = tuple[int, float, int, float]

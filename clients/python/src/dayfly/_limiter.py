@@ -14,7 +14,7 @@ from ._handles import NAME_BYTES_MAX, segment
 from ._held_hits import Held
 from ._lock import LOCK
 from ._methods import Bound, M, call
-from ._retries import Requester
+from ._requester import Requester
 from ._values import Fresh, to_json
 
 Algorithm = Literal["fixed", "sliding"]

@@ -8,7 +8,7 @@ from functools import wraps
 from typing import Any, Concatenate, Generic, Literal, ParamSpec, Protocol, TypeVar, overload
 
 from ._drivers import Asyncio, Blocking, Plan, StreamPlan, T
-from ._retries import Requester, Watched
+from ._requester import Requester, Watched
 from ._values import Fresh, Operation
 from ._watches import AsyncWatch, BlockingWatch
 

@@ -5,7 +5,7 @@ from typing import Any
 from ._cluster import Request, Success
 from ._drivers import Plan
 from ._errors import Refused
-from ._retries import Requester
+from ._requester import Requester
 
 
 def read_whole(requester: Requester, path: str, attempt: Plan[Success], fields: str | None = None) -> Plan[Success]:

@@ -1,30 +1,27 @@
-"""Retries and failover: when to resend a request, to which URL, and which error to raise."""
+"""Retries and failover: when to resend a request, and to which URL.
 
-import itertools
+The JavaScript client has the same rules. `tests/fixtures/retries.json` specifies them.
+"""
+
 import math
 import random
-import re
 import time
-from collections.abc import Callable
-from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Generic, get_args
-from urllib.parse import unquote
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-from ._cluster import Cluster, Failure, Request, Success
-from ._drivers import Plan, Sleep, T
-from ._errors import DayflyError, NotReached, OutcomeUnknown, Refused, SessionAhead, SessionLost, Unavailable
-from ._keys import SEQUENCED
-from ._loss import Finding, LossDetector
-from ._session import Session, decode
-from ._values import Confirmation, Fresh, Reading, RequestOptions, check_fresh, to_json
+from ._cluster import Failure, Request, Success
+from ._drivers import Plan, Sleep
+from ._errors import DayflyError, Refused, Unavailable
+from ._failures import final_error, session_lost
+from ._keys import KEY, RETRY
+from ._loss import Finding
+from ._session import decode
 from ._waiver import Waiver
 
 if TYPE_CHECKING:
-    from ._feeds import Feed
+    from ._requester import Requester
 
 FRESH = "dayfly-fresh"
-_KEY = "idempotency-key"
-_RETRY = "dayfly-retry"
 # Long waits are split into polls of this length, so that a frozen replica is detected and no proxy
 # times out.
 _POLL_SECONDS = 10
@@ -36,263 +33,298 @@ _URGENT_ATTEMPT_SHARE = 0.7
 _SLOW_BROKER_SECONDS = 11
 # An attempt needs this much of a function's remaining time.
 _LAST_ATTEMPT_SECONDS = 0.5
+# An attempt that the deadline cuts short leaves a write in doubt, so none starts with less time left.
+_SHORTEST_ATTEMPT_SECONDS = 0.005
+_SHORTEST_URGENT_ATTEMPT_SECONDS = 0.1
+# How often a call repeats an unconfirmed write at the same replica before it fails over.
+_STAYS_MAX = 2
+_BACKOFF_SECONDS_FIRST = 0.1
+_BACKOFF_SECONDS_MAX = 2
 # An urgent request must notice within its deadline that a restart has finished.
 _URGENT_BACKOFF_SECONDS_MAX = 0.2
 # Starts the message with which a replica rejects a write that must fail in an outage.
 _BROKER_AWAY = "503 no_replica: the broker cannot be reached"
 _NOT_FRESH = 'this server is too old for fresh reads: upgrade it, or use fresh="best-effort"'
-_LOST = "earlier writes of this session appear to be lost, and the session no longer waits for them"
 
 
 @dataclass
-class Requester:
-    """Sends the requests of one session."""
+class _Attempt:
+    # The index of its URL.
+    index: int
+    # The session token that it carries.
+    after: str
+    # The seconds for which the replica may delay its response, and the client's timeout.
+    wait: int
+    limit: float
 
-    cluster: Cluster
-    session: Session
-    losses: LossDetector
-    fresh: Fresh = False
-    # Whether requests wait only once for the session's missing writes.
-    is_lenient: bool = False
-    feeds: "set[Feed]" = field(default_factory=set, init=False, repr=False)
 
-    def with_fresh(self, fresh: Fresh | None) -> "Requester":
-        if fresh is None or fresh is self.fresh:
-            return self
-        check_fresh(fresh)
-        return replace(self, fresh=fresh)
+class Retries:
+    """Sends one request until it succeeds or its deadline has passed."""
 
-    def lenient(self) -> "Requester":
-        """Returns a requester with its own session, which waits only once for missing writes.
-
-        A web process serves many visitors. If a server restart loses one visitor's write, the
-        requests of the others must not fail.
-        """
-        return replace(self, session=Session(), is_lenient=True)
-
-    def write(self, request: Request, options: RequestOptions) -> Plan[Success]:
-        if unknown := options.keys() - RequestOptions.__annotations__.keys():
-            raise TypeError(f"unknown option: {', '.join(sorted(unknown))}")
-        request.is_write, request.confirm = True, options.get("confirm")
-        if request.confirm not in (None, *get_args(Confirmation)):
-            raise ValueError(f"confirm must be one of {', '.join(get_args(Confirmation))}, not {request.confirm!r}")
-        if "observed" in options:
-            observed = options["observed"]
-            context = observed.context if isinstance(observed, Reading) else observed
-            if not isinstance(context, str):
-                raise ValueError("observed must be a result of read() that has a context; nothing was removed")
-            request.headers["dayfly-observed"] = context
-        own = self.cluster.keys.take() if self.cluster.idempotency and "idempotency_key" not in options else None
-        key = own.text if own else options.get("idempotency_key")
-        if key is not None:
-            request.headers[_KEY] = key
-        if not own and request.headers.get(_KEY, "").startswith(SEQUENCED):
-            # The caller may be retrying a write with the key from an earlier error.
-            _mark_retry(request)
-        try:
-            # Never drop a caller-supplied key: the caller may retry the call with it.
-            response = yield from self._send_write(request, may_drop_key="idempotency_key" not in options)
-            self.session._join(response.headers.get("dayfly-context"), response.headers.get("dayfly-replica"))
-        except Exception as error:
-            # This includes errors of the caller's token callback, event hooks and transport.
-            if request.in_doubt and not isinstance(error, OutcomeUnknown):
-                raise _unknown(request, repr(error)) from error
-            raise
-        finally:
-            self._report_write(request)
-        if own and _RETRY not in request.headers:
-            self.cluster.keys.release(own)
-        return response
-
-    def _report_write(self, request: Request) -> None:
-        for observe, prefix in list(self.cluster.write_observers.items()):
-            if prefix in unquote(request.path) or to_json(prefix)[1:-1] in (request.body or ""):
-                observe()
-
-    def _send_write(self, request: Request, may_drop_key: bool) -> Plan[Success]:
-        while True:
-            try:
-                return (yield from self.send(request))
-            except Refused as rejection:
-                if rejection.code == "needs_upgrade" and _KEY in request.headers and may_drop_key:
-                    del request.headers[_KEY]
-                elif rejection.code == "confirm_forbidden" and request.is_urgent and request.confirm:
-                    request.confirm, request.outage = None, request.outage and "fail"
-                else:
-                    raise
-
-    def until(self, path: str, bound: object, seconds: float) -> Plan[Success]:
-        try:
-            return (yield from self.send(Request("GET", path, {"until": to_json(bound)}), seconds))
-        except Unavailable as error:
-            if error.code != "not_yet" or isinstance(error, SessionAhead):
-                raise
-        raise NotReached(f"the value did not reach {bound!r} within {seconds} s", 503, "not_yet")
-
-    def watch(self, request: Request, convert: Callable[[dict[str, Any]], T]) -> "Watched[T]":
-        return Watched(self, request, convert)
-
-    def send(self, request: Request, poll_seconds: float | None = None) -> Plan[Success]:
-        """Tries the URLs in turn until the deadline. With `poll_seconds`, long-polls for that time."""
-        cluster = self.cluster
-        if (
-            request.is_urgent
-            and cluster.outages.is_known
-            and not (yield from cluster.outages.has_ended(cluster.is_running))
-        ):
-            raise Unavailable(f"no replica is responding, so nothing was sent ({cluster.outages.message})")
+    def __init__(self, requester: "Requester", request: Request, poll_seconds: float | None = None) -> None:
+        cluster = self._cluster = requester.cluster
+        self._request, self._session, self._losses = request, requester.session, requester.losses
+        self._is_lenient, self._is_poll = requester.is_lenient, poll_seconds is not None
+        self._fresh = requester.fresh if requester.fresh and request.is_data_read else False
         deadline = cluster.urgent_deadline if request.is_urgent else cluster.deadline
-        end = time.monotonic() + (deadline if poll_seconds is None else poll_seconds)
-        # A long poll may overrun its end by the timeout, and so may its last check.
-        check_end = end if poll_seconds is None else end + cluster.timeout
-        is_plain = poll_seconds is None and not request.is_stream and "if-none-match" not in request.headers
-        request.group_session = self.session if cluster.grouping and is_plain and not request.base else None
-        failures: dict[str, Failure] = {}
-        index, applied_at, finding = cluster.preferred, None, Finding.UNKNOWN
-        fresh, waiver = self.fresh if self.fresh and request.is_data_read else False, Waiver()
+        self._seconds = deadline if poll_seconds is None else poll_seconds
+        self._began = time.monotonic()
+        # The deadline of the call, and that of the function that serves it.
+        self._end, self._function_end = self._began + self._seconds, math.inf
+        # The index of the URL of the next attempt.
+        self._index = 0
+        # How often the call has moved on to the next URL, and how often it has stayed instead.
+        self._moves = self._stays = 0
+        # The index of the URL that has applied the write without confirming it.
+        self._applied_at: int | None = None
+        self._failures: dict[str, Failure] = {}
+        # What the last check for lost writes has found.
+        self._finding = Finding.UNKNOWN
+        self._waiver = Waiver()
         # The URLs that have held a best-effort read. Holding it again would only waste time.
-        held: set[int] = set()
-        # When a function must stop retrying.
-        last_attempt_at = math.inf
-        began, has_time_to_waive = time.monotonic(), waiver.fits_before(end)
-        for count in itertools.count(1):
-            if index in held:
-                request.headers.pop(FRESH, None)
-            elif fresh:
-                request.headers[FRESH] = "true" if fresh is True else fresh
-            # Another call may have removed lost writes from the session meanwhile.
-            after = self.session._unwaived() if self.is_lenient else self.session.export()
-            wait, limit = self._limits(request, max(end - time.monotonic(), 0.001), poll_seconds is not None)
-            if after and finding is not Finding.PRESENT and not request.hold:
-                wait = min(wait, _SESSION_WAIT_SECONDS)
-            outcome = yield from self._attempt(index, request, after, wait, limit)
-            if time.monotonic() >= end - 0.1 and (yield from self._is_broker_slow(index, request, outcome)):
-                _mark_retry(request)
-                outcome = yield from self._attempt(index, request, after, wait, _SLOW_BROKER_SECONDS)
-                last_attempt_at = 0
+        self._held: set[int] = set()
+
+    def run(self) -> Plan[Success]:
+        cluster, request = self._cluster, self._request
+        if request.is_urgent and cluster.outages.is_known:
+            yield from self._fail_unless_recovered()
+        self._index = cluster.preferred
+        request.group_session = self._session if cluster.grouping and self._is_plain() else None
+        while True:
+            attempt = self._next_attempt()
+            outcome = yield from self._send(attempt)
+            is_last = isinstance(outcome, Failure) and (yield from self._is_broker_slow(attempt, outcome))
+            if is_last:
+                outcome = yield from self._wait_for_broker(attempt)
             if isinstance(outcome, Success):
-                if fresh is True and FRESH not in outcome.headers:
-                    raise Refused(_NOT_FRESH, None, "needs_upgrade")
-                cluster.preferred = index
-                self.losses.dismiss(after)
-                return outcome
-            url = cluster.urls[index]
-            if outcome.time_left is not None and request.hold is None and not request.is_stream:
-                last_attempt_at = time.monotonic() + outcome.time_left - _LAST_ATTEMPT_SECONDS
-            if request.hold:
-                # The deadline of a watch starts when its connection fails.
-                request.hold = 0
-                end = check_end = time.monotonic() + cluster.deadline
-            # A watch reconnects just as its token expires, when the callback may return the old one.
-            outcome.is_transient |= request.is_resumed and outcome.status == 401 and callable(cluster.token)
-            if not outcome.is_transient or (request.in_doubt and _KEY not in request.headers):
-                if outcome.is_transient:
-                    cluster.leave(index)
-                failures = {url: outcome}
-                break
-            if request.in_doubt:
-                _mark_retry(request)
-            # A fresh read ignores `prefer: wait`.
-            has_waited, may_waive, will_waive = wait > 0 and FRESH not in request.headers, False, False
-            if fresh == "best-effort" and outcome.code == "not_yet":
-                held.add(index)
-                has_waited |= time.monotonic() - began >= 1
-            if after and self.is_lenient and cluster.loss_timeout is not None:
-                waiver.record(index, after, outcome.code, has_waited)
-                may_waive, will_waive = waiver.fits_before(end), bool(held) and has_time_to_waive
-            if waiver.attempts == len(cluster.urls):
-                evidence, waiver = waiver, Waiver()
-                if may_waive and (yield from evidence.is_justified(self.losses, end)):
-                    self.session._waive(evidence.token)
-                    index = evidence.lagging[0]
-                    continue
-            if after and outcome.code == "not_yet" and not may_waive and not will_waive:
-                found = yield from self.losses.check(self.session, after, index, check_end)
-                if found is Finding.LOST:
-                    raise _lost(request)
-                finding = finding if found is Finding.UNKNOWN else found
-            elif finding is Finding.PRESENT:
-                finding = Finding.UNKNOWN
-            # If the deadline cut this attempt short, keep the previous, more informative failure.
-            if outcome.status or url not in failures or time.monotonic() < end:
-                failures[url] = outcome
-            # Stay with a replica that applied the write but could not reach the broker. Any other
-            # replica would apply it again, and the duplicate would have to be undone later.
-            if outcome.code == "unconfirmed":
-                applied_at = index
-            elif (index, outcome.code) != (applied_at, "not_yet"):
-                index = cluster.leave(index)
-            rounds, within_round = divmod(count, len(cluster.urls))
-            is_outage = request.outage == "fail" and outcome.message.startswith(_BROKER_AWAY)
-            if request.is_urgent and (outcome.code == "busy" or is_outage) and rounds:
-                break
-            longest = min(
-                max(end - time.monotonic(), 0), _URGENT_BACKOFF_SECONDS_MAX if request.is_urgent else math.inf
-            )
-            pause = 0 if within_round else min(backoff(rounds).seconds, longest)
-            if time.monotonic() + pause > last_attempt_at:
-                break
-            if not within_round:
-                yield Sleep(pause)
-            # One frozen replica can use up the deadline of a stream or long poll, so try every URL
-            # at least once.
-            owes_turns = (request.is_stream or request.hold is not None or poll_seconds is not None) and not rounds
-            if time.monotonic() >= end and not owes_turns:
-                break
-        # `not_yet` is also the response to `until` and to `observed`.
-        is_ahead = finding is Finding.MISSING or (finding is Finding.UNKNOWN and poll_seconds is None)
-        raise _error(request, failures, bool(after), is_ahead)
+                return self._succeed(attempt, outcome)
+            self._note_failure(attempt, outcome)
+            if self._drop_unsupported_option(outcome):
+                continue
+            if not (yield from self._prepare_retry(attempt, outcome, is_last)):
+                raise self._error(attempt)
 
-    def _is_broker_slow(self, index: int, request: Request, outcome: Success | Failure) -> Plan[bool]:
-        """Returns whether an urgent request has timed out at a replica that is running.
+    def _fail_unless_recovered(self) -> Plan[None]:
+        outages = self._cluster.outages
+        if not (yield from outages.has_ended(self._cluster.is_running)):
+            raise Unavailable(f"no replica is responding, so nothing was sent ({outages.message})")
 
-        That replica responds as soon as the broker does, or turns out to be down.
-        """
-        waits_for_broker = request.is_urgent and (request.outage or request.headers.get(FRESH) == "best-effort")
-        may_repeat = self.cluster.awaits_slow_broker and (not request.in_doubt or _KEY in request.headers)
-        if not (isinstance(outcome, Failure) and outcome.is_timeout and waits_for_broker and may_repeat):
-            return False
-        return (yield from self.cluster.is_running(index))
+    def _is_plain(self) -> bool:
+        request = self._request
+        return not (self._is_poll or request.is_stream or request.base or "if-none-match" in request.headers)
 
-    def _attempt(self, index: int, request: Request, after: str, wait: int, limit: float) -> Plan[Success | Failure]:
-        if request.is_stream and after:
-            # A replica that lacks the session's writes would open the stream and stay silent.
-            failure = yield from self.losses.probe(index, after, self.cluster.timeout)
-            if failure and failure.is_transient:
-                return failure
-        return (yield from self.cluster.attempt(index, request, _waiting(request, after, wait), limit))
+    def _left(self) -> float:
+        return self._end - time.monotonic()
 
-    def _limits(self, request: Request, left: float, is_poll: bool) -> tuple[int, float]:
+    def _shortest_attempt(self) -> float:
+        seconds = _SHORTEST_URGENT_ATTEMPT_SECONDS if self._request.is_urgent else _SHORTEST_ATTEMPT_SECONDS
+        return min(seconds, self._seconds / 2)
+
+    def _next_attempt(self) -> _Attempt:
+        request = self._request
+        if self._index in self._held:
+            request.headers.pop(FRESH, None)
+        elif self._fresh:
+            request.headers[FRESH] = "true" if self._fresh is True else self._fresh
+        # Another call may have removed lost writes from the session meanwhile.
+        after = self._session._unwaived() if self._is_lenient else self._session.export()
+        wait, limit = self._limits()
+        if after and self._finding is not Finding.PRESENT and not request.hold:
+            wait = min(wait, _SESSION_WAIT_SECONDS)
+        return _Attempt(self._index, after, wait, limit)
+
+    def _limits(self) -> tuple[int, float]:
         """Returns how long the replica may delay its response, and the client's timeout (seconds)."""
+        cluster, request, left = self._cluster, self._request, max(self._left(), 0.001)
         if request.is_stream:
-            return 0, self.cluster.silence
+            return 0, cluster.silence
         if request.hold:
-            return request.hold, max(self.cluster.silence, request.hold + 1)
+            return request.hold, max(cluster.silence, request.hold + 1)
         if request.hold == 0:
-            return 0, self.cluster.timeout
-        if is_poll:
+            return 0, cluster.timeout
+        if self._is_poll:
             wait = int(min(left, _POLL_SECONDS))
-            return wait, wait + self.cluster.timeout
-        limit = min(left, self.cluster.timeout)
-        if request.is_urgent and len(self.cluster.urls) > 1:
-            limit = min(limit, self.cluster.urgent_deadline * _URGENT_ATTEMPT_SHARE)
+            return wait, wait + cluster.timeout
+        limit = min(left, cluster.timeout)
+        if request.is_urgent and len(cluster.urls) > 1:
+            limit = min(limit, cluster.urgent_deadline * _URGENT_ATTEMPT_SHARE)
         # Half of the limit, to distinguish a waiting replica from a frozen one; but a second if it fits.
         return min(max(int(limit / 2), 1 if limit > 1.2 else 0), _POLL_SECONDS), limit
 
+    def _send(self, attempt: _Attempt) -> Plan[Success | Failure]:
+        request = self._request
+        if request.is_stream and attempt.after:
+            # A replica that lacks the session's writes would open the stream and stay silent.
+            failure = yield from self._losses.probe(attempt.index, attempt.after, self._cluster.timeout)
+            if failure and failure.is_transient:
+                return failure
+        headers = _waiting(request, attempt.after, attempt.wait)
+        return (yield from self._cluster.attempt(attempt.index, request, headers, attempt.limit))
 
-@dataclass
-class Watched(Generic[T]):
-    """A read to watch. A `stream` method returns it in place of a plan."""
+    def _is_broker_slow(self, attempt: _Attempt, failure: Failure) -> Plan[bool]:
+        """Returns whether an urgent request has used up its default deadline at a running replica."""
+        request = self._request
+        waits_for_broker = request.is_urgent and (request.outage or request.headers.get(FRESH) == "best-effort")
+        has_timed_out = failure.is_timeout and self._left() <= _SHORTEST_URGENT_ATTEMPT_SECONDS
+        if not (has_timed_out and waits_for_broker and self._cluster.awaits_slow_broker and self._may_repeat()):
+            return False
+        return (yield from self._cluster.is_running(attempt.index))
 
-    requester: Requester
-    request: Request
-    convert: Callable[[dict[str, Any]], T]
+    def _wait_for_broker(self, attempt: _Attempt) -> Plan[Success | Failure]:
+        """Makes one long attempt. The replica responds as soon as the broker does, or turns out to be down."""
+        mark_retry(self._request)
+        attempt.limit = _SLOW_BROKER_SECONDS
+        return self._send(attempt)
+
+    def _may_repeat(self) -> bool:
+        return not self._request.in_doubt or KEY in self._request.headers
+
+    def _succeed(self, attempt: _Attempt, success: Success) -> Success:
+        if self._fresh is True and FRESH not in success.headers:
+            raise Refused(_NOT_FRESH, None, "needs_upgrade")
+        self._cluster.preferred = attempt.index
+        self._losses.dismiss(attempt.after)
+        return success
+
+    def _note_failure(self, attempt: _Attempt, failure: Failure) -> None:
+        request, url, now = self._request, self._cluster.urls[attempt.index], time.monotonic()
+        if failure.time_left is not None and request.hold is None and not request.is_stream:
+            self._function_end = now + failure.time_left
+        if request.hold:
+            # The deadline of a watch starts when its connection fails.
+            request.hold, self._end = 0, now + self._cluster.deadline
+        # A watch reconnects just as its token expires, when the callback may return the old one.
+        failure.is_transient |= request.is_resumed and failure.status == 401 and callable(self._cluster.token)
+        if not (failure.is_transient and self._may_repeat()):
+            self._failures = {url: failure}
+        # If the deadline cut this attempt short, keep the previous, more informative failure.
+        elif failure.status or url not in self._failures or now < self._end:
+            self._failures.pop(url, None)
+            self._failures[url] = failure
+
+    def _drop_unsupported_option(self, failure: Failure) -> bool:
+        """Returns whether the request now lacks something that the server has rejected."""
+        request = self._request
+        if request.in_doubt:
+            return False
+        # Never drop a caller-supplied key: the caller may retry the call with it.
+        if failure.code == "needs_upgrade" and request.has_generated_key and KEY in request.headers:
+            del request.headers[KEY]
+        elif failure.code == "confirm_forbidden" and request.is_urgent and request.confirm:
+            request.confirm, request.outage = None, request.outage and "fail"
+        else:
+            return False
+        self._failures.clear()
+        return True
+
+    def _prepare_retry(self, attempt: _Attempt, failure: Failure, is_last: bool) -> Plan[bool]:
+        """Chooses the next URL, and waits if necessary. Returns whether another attempt follows."""
+        if not failure.is_transient:
+            return False
+        if is_last or not self._may_repeat():
+            self._cluster.leave(attempt.index)
+            return False
+        if self._request.in_doubt:
+            mark_retry(self._request)
+        may_waive = self._record_lag(attempt, failure)
+        if (yield from self._finish_round(may_waive)):
+            return True
+        yield from self._examine_session(attempt, failure, may_waive)
+        if self._stays_at_replica(attempt, failure):
+            return (yield from self._pause(self._stays))
+        return (yield from self._move_on(attempt, failure))
+
+    def _record_lag(self, attempt: _Attempt, failure: Failure) -> bool:
+        """Returns whether there is time to find out if the call may proceed without the session's writes."""
+        # A fresh read ignores `prefer: wait`.
+        has_waited = attempt.wait > 0 and FRESH not in self._request.headers
+        if self._fresh == "best-effort" and failure.code == "not_yet":
+            self._held.add(attempt.index)
+            has_waited |= time.monotonic() - self._began >= 1
+        if not self._is_waivable(attempt):
+            return False
+        self._waiver.record(attempt.index, attempt.after, failure.code, has_waited)
+        return self._waiver.fits_in(self._left())
+
+    def _is_waivable(self, attempt: _Attempt) -> bool:
+        return bool(attempt.after) and self._is_lenient and self._cluster.loss_timeout is not None
+
+    def _finish_round(self, may_waive: bool) -> Plan[bool]:
+        """Once each URL has been tried, returns whether the call stops waiting for the session's writes."""
+        if self._waiver.attempts != len(self._cluster.urls):
+            return False
+        evidence, self._waiver = self._waiver, Waiver()
+        if not (may_waive and (yield from evidence.is_justified(self._losses, self._end))):
+            return False
+        self._session._waive(evidence.token)
+        self._index = evidence.lagging[0]
+        return True
+
+    def _examine_session(self, attempt: _Attempt, failure: Failure, may_waive: bool) -> Plan[None]:
+        """Finds out whether the session's writes are missing, and raises if they are lost."""
+        may_waive_later = self._is_waivable(attempt) and self._held and Waiver().fits_in(self._seconds)
+        if not attempt.after or failure.code != "not_yet" or may_waive or may_waive_later:
+            if self._finding is Finding.PRESENT:
+                self._finding = Finding.UNKNOWN
+            return
+        # A long poll may overrun its end by the timeout, and so may its last check.
+        end = self._end + (self._cluster.timeout if self._is_poll else 0)
+        found = yield from self._losses.check(self._session, attempt.after, attempt.index, end)
+        if found is Finding.LOST:
+            raise session_lost(self._request)
+        if found is not Finding.UNKNOWN:
+            self._finding = found
+
+    def _stays_at_replica(self, attempt: _Attempt, failure: Failure) -> bool:
+        """Decides whether to repeat a write at the replica that has applied it without the broker.
+
+        Any other replica would apply it again, and the duplicate would have to be undone later. But
+        this replica may be cut off, so half of the deadline is kept for the others.
+        """
+        if failure.code == "unconfirmed":
+            self._applied_at = attempt.index
+        has_write = attempt.index == self._applied_at and failure.code in ("unconfirmed", "not_yet")
+        may_stay = self._stays < _STAYS_MAX and self._left() > self._seconds / 2
+        if not (has_write and may_stay and len(self._cluster.urls) > 1):
+            return False
+        self._stays += 1
+        return True
+
+    def _move_on(self, attempt: _Attempt, failure: Failure) -> Plan[bool]:
+        """Fails over, and backs off after each round of the URLs. Returns whether another attempt follows."""
+        request = self._request
+        self._index = self._cluster.leave(attempt.index)
+        self._moves += 1
+        rounds, within_round = divmod(self._moves, len(self._cluster.urls))
+        is_outage = request.outage == "fail" and failure.message.startswith(_BROKER_AWAY)
+        if request.is_urgent and (failure.code == "busy" or is_outage) and rounds:
+            return False
+        # One frozen replica can use up the deadline of a stream or long poll, so try every URL at
+        # least once.
+        if not rounds and (request.is_stream or request.hold is not None or self._is_poll):
+            return True
+        return (yield from self._pause(0 if within_round else rounds))
+
+    def _pause(self, rounds: int) -> Plan[bool]:
+        """Backs off unless `rounds` is 0. Returns whether there is time for another attempt."""
+        longest = _URGENT_BACKOFF_SECONDS_MAX if self._request.is_urgent else math.inf
+        seconds = min(backoff(rounds).seconds, longest, max(self._left(), 0)) if rounds else 0
+        if time.monotonic() + seconds + _LAST_ATTEMPT_SECONDS > self._function_end:
+            return False
+        if rounds:
+            yield Sleep(seconds)
+        return self._left() >= self._shortest_attempt()
+
+    def _error(self, attempt: _Attempt) -> DayflyError:
+        # `not_yet` is also the response to `until` and to `observed`.
+        is_ahead = self._finding is Finding.MISSING or (self._finding is Finding.UNKNOWN and not self._is_poll)
+        return final_error(self._request, self._failures, bool(attempt.after), is_ahead)
 
 
-def _mark_retry(request: Request) -> None:
+def mark_retry(request: Request) -> None:
     """Marks a retry, so that replicas look for the earlier attempt, and keep the key for longer."""
-    if _KEY in request.headers:
-        request.headers[_RETRY] = "true"
+    if KEY in request.headers:
+        request.headers[RETRY] = "true"
 
 
 def _waiting(request: Request, after: str, wait: int) -> dict[str, str]:
@@ -310,33 +342,6 @@ def _waiting(request: Request, after: str, wait: int) -> dict[str, str]:
 
 
 def backoff(rounds: int) -> Sleep:
-    return Sleep(random.uniform(0.5, 1) * 2 ** min(rounds, 5) / 32)
-
-
-def _unknown(request: Request, cause: str, status: int | None = None, code: str | None = None) -> OutcomeUnknown:
-    error = OutcomeUnknown(f"the write may or may not have been applied ({cause})", status, code)
-    error.idempotency_key = request.headers.get(_KEY)
-    return error
-
-
-def _lost(request: Request) -> DayflyError:
-    if request.in_doubt:
-        return _unknown(request, _LOST, 503, "session_lost")
-    return SessionLost(f"{_LOST}; this call was not applied and can be repeated", 503, "session_lost")
-
-
-def _error(request: Request, failures: dict[str, Failure], has_session: bool, is_ahead: bool) -> DayflyError:
-    chief = max(failures.values(), key=lambda failure: (failure.code == "not_yet", failure.status is not None))
-    details = "; ".join(f"{url}: {failure.message}" for url, failure in failures.items())
-    # A rejection does not rule out that an earlier attempt without a response was applied.
-    if request.in_doubt:
-        # What a rejected retry says about itself is not true of the call.
-        details = re.sub("(;|, so) nothing was applied", "", details)
-        return _unknown(request, details, chief.status, chief.code)
-    if not chief.is_transient:
-        hint = "; client.session.reset() clears a bad session" if has_session and chief.code == "bad_context" else ""
-        return Refused(chief.message + hint, chief.status, chief.code)
-    if has_session and is_ahead and chief.code == "not_yet":
-        hint = "try again, or call client.session.reset() to stop waiting for them"
-        return SessionAhead(f"no replica has this session's writes yet: {hint} ({details})", chief.status, chief.code)
-    return Unavailable(f"no replica served the request in time ({details})", chief.status, chief.code)
+    # Bounding the exponent keeps a watch that fails for days from overflowing it.
+    longest = min(_BACKOFF_SECONDS_FIRST * 2 ** min(rounds - 1, 16), _BACKOFF_SECONDS_MAX)
+    return Sleep(random.uniform(0.5, 1) * longest)

@@ -32,8 +32,8 @@ class Waiver:
             self.lagging.append(index)
             self.has_waited |= has_waited
 
-    def fits_before(self, end: float) -> bool:
-        return self.has_waited or end - time.monotonic() > _WAIT_AND_RETRY_SECONDS
+    def fits_in(self, seconds: float) -> bool:
+        return self.has_waited or seconds > _WAIT_AND_RETRY_SECONDS
 
     def is_justified(self, losses: LossDetector, end: float) -> Plan[bool]:
         """Returns whether all lagging replicas still lack the writes after one wait of a second."""

@@ -17,7 +17,7 @@ from typing import Any, Generic, NoReturn
 from ._drivers import Asyncio, Blocking, Plan, T
 from ._feeds import Feed, Job, Subscription
 from ._lock import LOCK
-from ._retries import Watched
+from ._requester import Watched
 
 
 class _Watch(Generic[T]):
