@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING, Any
 import httpx
 
 from ._backup import ImportResult, import_lines, to_flag
+from ._claims import KeyName, listing, reading, writing
 from ._cluster import Cluster, Request, Settings
 from ._collections import KeyInfo, Order, Standing, to_key_info, to_standing
 from ._definitions import Trigger, View
-from ._drivers import Asyncio, Blocking, Emit, Gather, Plan, StreamPlan, T
+from ._drivers import Asyncio, Blocking, Emit, Gather, GatheredCall, Plan, StreamPlan, T
 from ._handles import Handle, Handles, segment
 from ._limiter import Algorithm, Limiter
 from ._loss import LossDetector
@@ -88,30 +89,34 @@ class _Database(Handles[M]):
     @call
     def batch(self, operations: Iterable[Operation[Any]], **options: Unpack[RequestOptions]) -> Plan[None]:
         """Applies operations built with `dayfly.op` atomically: all or none."""
+        operations = list(operations)
         if parts := as_batch(operations):
-            yield from self._requester.write(Request("POST", "/v1/batch", body=to_json(parts)), options)
+            request = Request("POST", "/v1/batch", body=to_json(parts), claims=writing(operations))
+            yield from self._requester.write(request, options)
 
     @call
     def gather(
         self, calls: Iterable[Operation[Any] | Handle[Any, Any]], *, return_exceptions: bool = False
     ) -> Plan[list[Any]]:
-        """Makes independent calls in as few requests as possible, and returns their results.
+        """Makes calls in as few requests as possible, and returns their results.
 
-        An operation built with `dayfly.op` is applied, and a handle is read. The calls are
-        concurrent, and all of them are made even if some fail. The first error is then raised,
+        An operation built with `dayfly.op` is applied, and a handle is read. Calls on one key
+        keep their order, and all calls are made even if some fail. The first error is then raised,
         unless `return_exceptions` puts each error in the place of its result.
         """
-        results: list[Any] = yield Gather([self._plan_of(it) for it in calls])
+        results: list[Any] = yield Gather(self.session, [self._gathered(it) for it in calls])
         for result in results:
             if isinstance(result, Exception) and not return_exceptions:
                 raise result
         return results
 
-    def _plan_of(self, call: Operation[Any] | Handle[Any, Any]) -> Plan[Any]:
+    def _gathered(self, call: Operation[Any] | Handle[Any, Any]) -> GatheredCall:
         if not isinstance(call, Operation | Handle):
             raise TypeError('expected handles, or operations such as dayfly.op.gcounter("visits").increment()')
         handle: Handle[Any, Any] = getattr(self, call.type)(call.key)
-        return handle._apply(call) if isinstance(call, Operation) else handle._get(None)
+        if isinstance(call, Operation):
+            return GatheredCall(handle._apply(call), writing([call]))
+        return GatheredCall(handle._get(None), handle._read_claims())
 
     @call
     def read(self, handles: Iterable[Handle[Any, Any]], *, fresh: Fresh | None = None) -> Plan[Reading[list[Any]]]:
@@ -121,7 +126,8 @@ class _Database(Handles[M]):
         """
         handles = list(handles)
         keys = [{"type": handle.type, "key": handle.key} for handle in handles]
-        response = yield from self._reader(fresh).send(Request("POST", "/v1/read", body=to_json(keys)))
+        claims = reading(KeyName(handle.type, handle.key) for handle in handles)
+        response = yield from self._reader(fresh).send(Request("POST", "/v1/read", body=to_json(keys), claims=claims))
         items = response.body["values"]
         values = [handle._value(item) for handle, item in zip(handles, items, strict=True)]
         return Reading(values, all("value" in item for item in items), response.headers.get("dayfly-context"))
@@ -138,13 +144,15 @@ class _Database(Handles[M]):
         self, prefix: str = "", *, page_size: int = 1000, fresh: Fresh | None = None
     ) -> StreamPlan[tuple[str, str]]:
         """Yields the name and type of each key with this prefix."""
-        request = Request("GET", "/v1/keys", {"prefix": prefix, "limit": page_size})
+        request = Request("GET", "/v1/keys", {"prefix": prefix, "limit": page_size}, claims=listing(prefix))
         return self._pages(fresh, request, "keys", lambda key: (key["key"], key["type"]))
 
     @stream
     def key_details(self, prefix: str = "", *, page_size: int = 100, fresh: Fresh | None = None) -> StreamPlan[KeyInfo]:
         """Yields each key with this prefix, with its memory use, size and deadline."""
-        request = Request("GET", "/v1/keys", {"prefix": prefix, "limit": page_size, "details": "true"})
+        request = Request(
+            "GET", "/v1/keys", {"prefix": prefix, "limit": page_size, "details": "true"}, claims=listing(prefix)
+        )
         return self._pages(fresh, request, "keys", to_key_info)
 
     @call
@@ -281,7 +289,7 @@ class _Database(Handles[M]):
 
 
 def _listing(prefix: str, type: str | None, **more: str | int | None) -> Request:
-    return Request("GET", "/v1/data", {"prefix": prefix, "type": type, **more})
+    return Request("GET", "/v1/data", {"prefix": prefix, "type": type, **more}, claims=listing(prefix, type))
 
 
 class Client(_Database[Blocking]):

@@ -12,6 +12,7 @@ from typing import Any, TypedDict
 import httpx
 
 from . import _groups as groups
+from ._claims import Claims
 from ._direct import DefaultClient, DirectRequest
 from ._drivers import Acquire, Open, Plan, Receive, Resolve, Response
 from ._groups import GroupedCall
@@ -71,6 +72,9 @@ class Request:
     is_urgent: bool = False
     # The session whose token it carries, while its next attempt may share a request with others.
     group_session: object = None
+    # The keys on which its call keeps its order. None for a call's later requests, and for calls that
+    # wait by design.
+    claims: Claims | None = None
 
     @property
     def is_stream(self) -> bool:

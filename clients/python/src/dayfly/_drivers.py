@@ -18,9 +18,12 @@ from weakref import WeakSet
 
 import httpx
 
+from ._claims import Claims
 from ._direct import DefaultClient, DirectRequest, DirectResponse
-from ._groups import CALLS_MAX, GroupedCall, GroupQueue, partition, settle
+from ._futures import within
+from ._groups import CALLS_MAX, GroupedCall, GroupQueue, partition
 from ._lock import LOCK
+from ._order import CallOrder, Place, Turn, TurnQueue, await_turn
 from ._pools import Pools, abandon, default_factory
 
 T = TypeVar("T")
@@ -55,11 +58,19 @@ class Spawn:
     plan: "Plan[None]"
 
 
+@dataclass(eq=False)
+class GatheredCall:
+    plan: "Plan[Any]"
+    # The claims with which the plan asks for its turn.
+    claims: Claims
+
+
 @dataclass
 class Gather:
     """Runs plans so that their calls share requests. Results in the value or exception of each."""
 
-    plans: "Sequence[Plan[Any]]"
+    session: object
+    calls: Sequence[GatheredCall]
 
 
 @dataclass
@@ -76,7 +87,7 @@ class Emit(Generic[T]):
     value: T
 
 
-Effect: TypeAlias = Acquire | Open | Receive | Sleep | Spawn | Gather | GroupedCall | Resolve
+Effect: TypeAlias = Acquire | Open | Receive | Sleep | Spawn | Gather | GroupedCall | Turn | Resolve
 Plan: TypeAlias = Generator[Effect, Any, T]
 StreamPlan: TypeAlias = Generator[Effect | Emit[T], Any, None]
 
@@ -92,9 +103,9 @@ def _capture(plan: Plan[T]) -> Plan[T | Exception]:
         return error
 
 
-def _batches(plans: Sequence[Plan[T]]) -> list[Sequence[Plan[T]]]:
-    """Divides plans, so that the deadline of a call starts only when its turn has come."""
-    return [plans[start : start + CALLS_MAX] for start in range(0, len(plans), CALLS_MAX)]
+def _batches(calls: Sequence[T]) -> list[Sequence[T]]:
+    """Divides the calls of a `gather`, so that the deadline of each starts only with its batch."""
+    return [calls[start : start + CALLS_MAX] for start in range(0, len(calls), CALLS_MAX)]
 
 
 def resume(plan: StreamPlan[T], result: object, error: Exception | None) -> Effect | Emit[T] | None:
@@ -183,21 +194,31 @@ class Blocking:
 
     def iterate(self, plan: StreamPlan[T]) -> Generator[T, None, None]:
         with closing(self._steps(plan)) as steps:
-            # An offer for a group results in None, so the call is sent alone.
+            # A thread makes one call at a time, so it has its turn at once, and is sent alone.
             yield from (step.value for step in steps if isinstance(step, Emit))
 
-    def _gather(self, plans: Sequence[Plan[T]]) -> list[T | Exception]:
-        """Advances each plan to its next call, and sends those calls together, until all have ended."""
-        runs = [self._steps(_emit_result(_capture(plan))) for plan in plans]
-        results: dict[int, T | Exception] = {}
+    def _gather(self, calls: Sequence[GatheredCall]) -> list[object]:
+        """Advances each call whose turn has come to its next request, and sends those together."""
+        runs = [self._steps(_emit_result(_capture(call.plan))) for call in calls]
+        queue = TurnQueue([call.claims for call in calls])
+        results: dict[int, object] = {}
+        offers: dict[GroupedCall, int] = {}
         outcomes: dict[int, object] = dict.fromkeys(range(len(runs)))
         with ExitStack() as stack:
             for run in runs:
                 stack.callback(run.close)
             while outcomes:
-                steps = {index: runs[index].send(outcome) for index, outcome in outcomes.items()}
-                results |= {index: step.value for index, step in steps.items() if isinstance(step, Emit)}
-                outcomes = self._send_groups({step: at for at, step in steps.items() if not isinstance(step, Emit)})
+                for index, outcome in outcomes.items():
+                    match step := runs[index].send(outcome):
+                        case Emit(value):
+                            results[index] = value
+                            queue.leave(index)
+                        case Turn(seconds=seconds):
+                            queue.wait(index, seconds)
+                        case GroupedCall():
+                            offers[step] = index
+                if not (outcomes := queue.take_due()):
+                    outcomes, offers = self._send_groups(offers), {}
         return [results[index] for index in range(len(runs))]
 
     def _send_groups(self, positions: dict[GroupedCall, int]) -> dict[int, object]:
@@ -208,15 +229,15 @@ class Blocking:
                 outcomes[positions[call]] = sent[index] if isinstance(sent, list) else sent
         return outcomes
 
-    def _steps(self, plan: StreamPlan[T]) -> Generator[Emit[T] | GroupedCall, object, None]:
-        """Performs the plan's I/O, and leaves its values and its offers for a group to the caller."""
+    def _steps(self, plan: StreamPlan[T]) -> Generator[Emit[T] | GroupedCall | Turn, object, None]:
+        """Performs the plan's I/O, and leaves its values, turns and offers for a group to the caller."""
         result: object = None
         error: Exception | None = None
         opened = _Opened()
         try:
             while effect := resume(plan, result, error):
                 result = error = None
-                if isinstance(effect, Emit | GroupedCall):
+                if isinstance(effect, Emit | GroupedCall | Turn):
                     result = yield effect
                     error = result if isinstance(result, Exception) else None
                     continue
@@ -237,8 +258,8 @@ class Blocking:
                             time.sleep(seconds)
                         case Spawn(other):
                             threading.Thread(target=self.run, args=(other,), name="dayfly-probe", daemon=True).start()
-                        case Gather(plans):
-                            result = [it for batch in _batches(plans) for it in self._gather(batch)]
+                        case Gather(_, calls):
+                            result = [it for batch in _batches(calls) for it in self._gather(batch)]
                         case Resolve(callback):
                             result = callback()
                 except Exception as raised:
@@ -258,6 +279,7 @@ class Asyncio:
         self.watches: WeakSet[_Closable] = WeakSet()
         self._tasks: set[asyncio.Task[None]] = set()
         self._queues: dict[asyncio.AbstractEventLoop, GroupQueue] = {}
+        self._orders: dict[object, CallOrder] = {}
 
     async def aclose(self) -> None:
         _close_all(self.watches)
@@ -278,11 +300,12 @@ class Asyncio:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    async def run(self, plan: Plan[T]) -> T:
-        [result] = [result async for result in self.iterate(_emit_result(plan))]
+    async def run(self, plan: Plan[T], place: Place | None = None) -> T:
+        [result] = [result async for result in self.iterate(_emit_result(plan), place)]
         return result
 
-    async def iterate(self, plan: StreamPlan[T]) -> AsyncGenerator[T, None]:
+    async def iterate(self, plan: StreamPlan[T], place: Place | None = None) -> AsyncGenerator[T, None]:
+        place = place or self._new_place()
         result: object = None
         error: Exception | None = None
         opened = _Opened()
@@ -290,6 +313,8 @@ class Asyncio:
             while effect := resume(plan, result, error):
                 result = error = None
                 if isinstance(effect, Emit):
+                    # The caller may make other calls before it asks for the next value.
+                    place.leave()
                     yield effect.value
                     continue
                 try:
@@ -306,8 +331,10 @@ class Asyncio:
                             await asyncio.sleep(seconds)
                         case Spawn(other):
                             self.spawn(other)
-                        case Gather(plans):
-                            result = [it for batch in _batches(plans) for it in await self._gather(batch)]
+                        case Gather():
+                            result = await self._gather(effect)
+                        case Turn(session, claims, seconds):
+                            await await_turn(place.take(session, claims), seconds)
                         case GroupedCall():
                             result = await self._join_group(effect)
                         case Resolve(callback):
@@ -316,10 +343,25 @@ class Asyncio:
                 except Exception as raised:
                     error = raised
         finally:
+            place.leave()
             await opened.aclose()
 
-    async def _gather(self, plans: Sequence[Plan[T]]) -> list[T | Exception]:
-        return await asyncio.gather(*(self.run(_capture(plan)) for plan in plans))
+    def _new_place(self) -> Place:
+        return Place(self._orders, asyncio.get_running_loop())
+
+    async def _gather(self, gather: Gather) -> list[object]:
+        """All calls take their places at once, so that no later call gets between them."""
+        places = {call: self._new_place() for call in gather.calls}
+        results: list[object] = []
+        try:
+            for call, place in places.items():
+                place.take(gather.session, call.claims)
+            for batch in _batches(gather.calls):
+                results += await asyncio.gather(*(self.run(_capture(call.plan), places[call]) for call in batch))
+        finally:
+            for place in places.values():
+                place.leave()
+        return results
 
     async def _join_group(self, call: GroupedCall) -> object:
         """Lets the other tasks that are ready make their calls, which then share a request."""
@@ -327,12 +369,7 @@ class Asyncio:
         if loop not in self._queues:
             self._queues[loop] = GroupQueue(self.run, self._start)
             loop.call_soon(lambda: self._queues.pop(loop).send())
-        outcome = self._queues[loop].add(call)
-        timer = loop.call_later(call.limit, settle, outcome, TimeoutError())
-        try:
-            return await outcome
-        finally:
-            timer.cancel()
+        return await within(call.limit, self._queues[loop].add(call))
 
     async def _acquire(self) -> httpx.AsyncClient:
         loop = asyncio.get_running_loop()

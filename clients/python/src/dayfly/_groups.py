@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, S
 from dataclasses import dataclass
 from typing import Any
 
+from ._futures import settle
+
 CALLS_MAX = 128
 # The writes of a group must fit in one frame of the default size.
 _GROUP_LENGTH_MAX = 24_000
@@ -101,13 +103,3 @@ class GroupQueue:
             outcomes = [error] * len(group)
         for future, outcome in zip(futures, outcomes, strict=True):
             settle(future, outcome)
-
-
-def settle(future: "asyncio.Future[Any]", outcome: object) -> None:
-    """Ends a call's wait, unless it has been cancelled or has timed out."""
-    if future.done():
-        return
-    if isinstance(outcome, Exception):
-        future.set_exception(outcome)
-    else:
-        future.set_result(outcome)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Generic
 from urllib.parse import quote
 
+from ._claims import Claims, KeyName, reading, writing
 from ._cluster import Request, Success, check_seconds
 from ._collections import Order, Standing, ValuePage, to_standing
 from ._drivers import Emit, Plan, StreamPlan, T
@@ -60,7 +61,9 @@ class Handle(Bound[M], Generic[M, V]):
     def read(self, *, fresh: Fresh | None = None) -> Plan[Reading[V]]:
         """Returns the value, whether the key exists, its expiry, and the context for `observed`."""
         # Use /v1/read: unlike a 404, its response has a context even if the key does not exist.
-        request = Request("POST", "/v1/read", body=to_json([{"type": self.type, "key": self.key}]))
+        request = Request(
+            "POST", "/v1/read", body=to_json([{"type": self.type, "key": self.key}]), claims=self._read_claims()
+        )
         reader = self._reader(fresh)
         response = yield from read_whole(reader, self._path, reader.send(request))
         [item] = response.body.get("values", [response.body])
@@ -103,12 +106,16 @@ class Handle(Bound[M], Generic[M, V]):
         items: list[dict[str, Any]] = []
         cursor: str | None = ""
         while cursor is not None:
-            body = (
-                yield from self._reader(fresh).send(Request("GET", self._path, {"ttls": "true", "after": cursor}))
-            ).body
+            body = (yield from self._reader(fresh).send(self._query(ttls="true", after=cursor))).body
             items += body.get("ttls", [])
             cursor = body.get("next")
         return [ItemTtl(item["path"], item["type"], item["expires_at"], item.get("element")) for item in items]
+
+    def _read_claims(self) -> Claims:
+        return reading([KeyName(self.type, self.key)])
+
+    def _query(self, **parameters: str | int | None) -> Request:
+        return Request("GET", self._path, parameters, claims=self._read_claims())
 
     def _expire(self, target: object, options: WriteOptions) -> Operation[Any]:
         if "expires_in" not in options and "expires_at" not in options:
@@ -129,9 +136,9 @@ class Handle(Bound[M], Generic[M, V]):
         options: Any = dict(operation.options)
         is_minimal = options.pop("minimal", False)
         if "delete" in operation.body:
-            yield from self._requester.write(Request("DELETE", self._path), options)
+            yield from self._requester.write(Request("DELETE", self._path, claims=writing([operation])), options)
             return None
-        request = Request("POST", self._path, body=to_json(operation.body))
+        request = Request("POST", self._path, body=to_json(operation.body), claims=writing([operation]))
         if is_minimal:
             request.headers["prefer"] = "return=minimal"
         body = (yield from self._requester.write(request, options)).body
@@ -146,7 +153,7 @@ class Handle(Bound[M], Generic[M, V]):
         return self._value(body)
 
     def _get(self, fresh: Fresh | None) -> Plan[V]:
-        return (yield from self._read_value(fresh, self._reader(fresh).send(Request("GET", self._path))))
+        return (yield from self._read_value(fresh, self._reader(fresh).send(self._query())))
 
     def _read_value(self, fresh: Fresh | None, attempt: Plan[Success], fields: str | None = None) -> Plan[V]:
         return self._value((yield from read_whole(self._reader(fresh), self._path, attempt, fields)).body)
@@ -177,7 +184,7 @@ class BCounter(PnCounter[M]):
     @call
     def locked(self, *, fresh: Fresh | None = None) -> Plan[int]:
         """Returns the part of the value that is leased to dead or stalled replicas."""
-        return int((yield from self._reader(fresh).send(Request("GET", self._path))).body.get("locked", 0))
+        return int((yield from self._reader(fresh).send(self._query())).body.get("locked", 0))
 
     @write
     def unlock(self, **options: Unpack[RequestOptions]) -> Operation[int]:
@@ -240,9 +247,6 @@ class Collection(Handle[M, V]):
         """Sets or removes the TTLs of the items that are present. Returns whether the key exists."""
         return self._expire(_listed(items), options)
 
-    def _query(self, **parameters: str | int | None) -> Request:
-        return Request("GET", self._path, parameters)
-
     def _page(self, body: dict[str, Any]) -> ValuePage[V]:
         return ValuePage(self._value(body), body.get("next"))
 
@@ -302,7 +306,7 @@ class Map(Collection[M, Fields]):
     def fields(self, names: Iterable[str], *, fresh: Fresh | None = None) -> Plan[Fields]:
         """Returns only the named fields."""
         fields = to_json(_listed(names))
-        attempt = self._reader(fresh).send(Request("GET", self._path, {"fields": fields}))
+        attempt = self._reader(fresh).send(self._query(fields=fields))
         return (yield from self._read_value(fresh, attempt, fields))
 
     @call

@@ -3,6 +3,7 @@
 import math
 import time
 
+from ._claims import EXCLUSIVE, HIT, READ, Access
 from ._client import check_prefix
 from ._cluster import Request
 from ._drivers import Plan
@@ -22,18 +23,18 @@ class LimitCounters:
     def incr(self, key: str, expiry: int, amount: int) -> Plan[int]:
         if amount == 0:
             return (yield from self.get(key))
-        slots, _ = yield from self._window(key, expiry).add(amount)
+        slots, _ = yield from self._window(key, HIT, expiry).add(amount)
         return sum(slots.values())
 
     def get(self, key: str) -> Plan[int]:
-        return sum((yield from self._window(key).read()).values())
+        return self._count(self._window(key, READ))
 
     def get_expiry(self, key: str) -> Plan[float]:
-        slots = yield from self._window(key).read()
+        slots = yield from self._window(key, READ).read()
         return max(slots) / 1000 if slots else time.time()
 
     def clear(self, key: str) -> Plan[None]:
-        return self._window(key).delete()
+        return self._window(key, EXCLUSIVE).delete()
 
     def check(self) -> Plan[bool]:
         # Unlike the status, a read needs no rights beyond the prefix.
@@ -56,12 +57,12 @@ class LimitCounters:
 
     def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int) -> Plan[bool]:
         previous, current, left = _periods(key, expiry)
+        window = self._window(current, HIT, left + expiry)
         room = limit - math.floor((yield from self.get(previous)) * left / expiry)
-        if (yield from self.get(current)) + amount > room:
+        if (yield from self._count(window)) + amount > room:
             return False
         if amount == 0:
             return True
-        window = self._window(current, left + expiry)
         slots, ends_at = yield from window.add(amount)
         if sum(slots.values()) <= room:
             return True
@@ -78,9 +79,12 @@ class LimitCounters:
         for period in _periods(key, expiry)[:2]:
             yield from self.clear(period)
 
-    def _window(self, key: str, seconds: float = 60) -> FixedWindow:
+    def _count(self, window: FixedWindow) -> Plan[int]:
+        return sum((yield from window.read()).values())
+
+    def _window(self, key: str, access: Access, seconds: float = 60) -> FixedWindow:
         """`limits` passes no duration to a read, which needs one only if a counter has lost its TTL."""
-        return FixedWindow(self._requester, limit_key(self._prefix, key), math.ceil(seconds * 1000))
+        return FixedWindow(self._requester, limit_key(self._prefix, key), math.ceil(seconds * 1000), access)
 
 
 def _periods(key: str, expiry: int) -> tuple[str, str, float]:

@@ -7,6 +7,7 @@ from abc import ABC, abstractmethod
 from dataclasses import dataclass, replace
 from typing import Any, Literal
 
+from ._claims import EXCLUSIVE, HIT, READ, Access, Claims, KeyName
 from ._cluster import Request, check_seconds
 from ._drivers import Plan
 from ._errors import Refused, Unavailable
@@ -45,7 +46,9 @@ class LimitDecision:
 class _Window(ABC):
     type: str
 
-    def __init__(self, requester: Requester, key: str, window_ms: int) -> None:
+    def __init__(self, requester: Requester, key: str, window_ms: int, access: Access) -> None:
+        """`access` is that of the whole call, which keeps one turn for all its requests."""
+        self._claims = Claims({KeyName(self.type, key): access})
         self._requester, self._window_ms = requester, window_ms
         self._path = f"/v1/data/{self.type}/{segment(key)}"
         self._held = requester.cluster.held_hits
@@ -104,13 +107,13 @@ class _Window(ABC):
         return slots | {held.ends_at: slots.get(held.ends_at, 0) + held.count} if held else slots
 
     def _get(self) -> Plan[dict[str, Any]]:
-        return (yield from self._requester.send(Request("GET", self._path, is_urgent=True))).body
+        return (yield from self._requester.send(Request("GET", self._path, is_urgent=True, claims=self._claims))).body
 
     def _post(self, **operation: object) -> Plan[dict[str, Any]]:
         return self._write("POST", to_json(operation))
 
     def _write(self, method: str, body: str | None) -> Plan[dict[str, Any]]:
-        request = Request(method, self._path, body=body, is_urgent=True)
+        request = Request(method, self._path, body=body, is_urgent=True, claims=self._claims)
         return (yield from self._requester.write(request, {"confirm": "best-effort"})).body
 
 
@@ -185,10 +188,10 @@ class Limiter(Bound[M]):
     def hit(self, id: str, *, cost: int = 1, fresh: Fresh | None = None) -> Plan[LimitDecision]:
         """Counts a hit if it fits in the limit. A rejected hit is not counted."""
         # Read first, so that a flood of rejected hits causes no writes.
-        before = yield from self._peek(id, cost, fresh)
+        before = yield from self._peek(self._window(id, HIT, fresh), cost)
         if not before.allowed:
             return before
-        window = self._window(id)
+        window = self._window(id, HIT)
         slots, ends_at = yield from window.add(cost)
         if sum(slots.values()) <= self._limit:
             return self._decide(slots, 0)
@@ -201,24 +204,24 @@ class Limiter(Bound[M]):
     @call
     def peek(self, id: str, *, cost: int = 1, fresh: Fresh | None = None) -> Plan[LimitDecision]:
         """Returns whether a hit would be allowed, without counting it."""
-        return self._peek(id, cost, fresh)
+        return self._peek(self._window(id, READ, fresh), cost)
 
     @call
     def reset(self, id: str) -> Plan[None]:
         """Forgets the hits of this id."""
-        return self._window(id).delete()
+        return self._window(id, EXCLUSIVE).delete()
 
-    def _peek(self, id: str, cost: int, fresh: Fresh | None) -> Plan[LimitDecision]:
+    def _peek(self, window: _Window, cost: int) -> Plan[LimitDecision]:
         _check_positive("cost", cost)
         if cost > self._limit:
             raise ValueError(f"a cost of {cost} can never fit in the limit of {self._limit}")
-        return self._decide((yield from self._window(id, fresh).read()), cost)
+        return self._decide((yield from window.read()), cost)
 
-    def _window(self, id: str, fresh: Fresh | None = False) -> FixedWindow | _SlidingWindow:
+    def _window(self, id: str, access: Access, fresh: Fresh | None = False) -> FixedWindow | _SlidingWindow:
         if not isinstance(id, str):
             raise TypeError(f"the id to limit must be a str, not {id!r}")
         kind = FixedWindow if self._algorithm == "fixed" else _SlidingWindow
-        return kind(self._reader(fresh), limit_key(f"{self._name}/", id), self._window_ms)
+        return kind(self._reader(fresh), limit_key(f"{self._name}/", id), self._window_ms, access)
 
     def _decide(self, slots: _Slots, cost: int) -> LimitDecision:
         """Decides whether `cost` more hits fit beside those in `slots`."""

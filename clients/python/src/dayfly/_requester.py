@@ -57,6 +57,9 @@ class Requester:
             if not isinstance(context, str):
                 raise ValueError("observed must be a result of read() that has a context; nothing was removed")
             request.headers["dayfly-observed"] = context
+        retries = Retries(self, request)
+        # A queued write holds no idempotency key, so that all writes of a queue can use one client id.
+        yield from retries.await_turn()
         own = self.cluster.keys.take() if self.cluster.idempotency and "idempotency_key" not in options else None
         key = own.text if own else options.get("idempotency_key")
         if key is not None:
@@ -66,7 +69,7 @@ class Requester:
             # The caller may be retrying a write with the key from an earlier error.
             mark_retry(request)
         try:
-            response = yield from Retries(self, request).run()
+            response = yield from retries.run()
             self.session._join(response.headers.get("dayfly-context"), response.headers.get("dayfly-replica"))
         except Exception as error:
             # This includes errors of the caller's token callback, event hooks and transport.
@@ -93,11 +96,14 @@ class Requester:
         raise NotReached(f"the value did not reach {bound!r} within {seconds} s", 503, "not_yet")
 
     def watch(self, request: Request, convert: Callable[[dict[str, Any]], T]) -> "Watched[T]":
-        return Watched(self, request, convert)
+        # A watch waits by design, so it must not hold up other calls.
+        return Watched(self, replace(request, claims=None), convert)
 
     def send(self, request: Request, poll_seconds: float | None = None) -> Plan[Success]:
         """Tries the URLs in turn until the deadline. With `poll_seconds`, long-polls for that time."""
-        return (yield from Retries(self, request, poll_seconds).run())
+        retries = Retries(self, request, poll_seconds)
+        yield from retries.await_turn()
+        return (yield from retries.run())
 
 
 @dataclass

@@ -15,6 +15,7 @@ from ._errors import DayflyError, Refused, Unavailable
 from ._failures import final_error, session_lost
 from ._keys import KEY, RETRY
 from ._loss import Finding
+from ._order import Turn
 from ._session import decode
 from ._waiver import Waiver
 
@@ -83,6 +84,15 @@ class Retries:
         self._waiver = Waiver()
         # The URLs that have held a best-effort read. Holding it again would only waste time.
         self._held: set[int] = set()
+
+    def await_turn(self) -> Plan[None]:
+        """Waits for the earlier calls on the request's keys. The wait counts against the deadline."""
+        if not self._request.claims:
+            return
+        try:
+            yield Turn(self._session, self._request.claims, self._left() - self._shortest_attempt())
+        except TimeoutError:
+            raise Unavailable("earlier calls on the same key did not end in time, so nothing was sent") from None
 
     def run(self) -> Plan[Success]:
         cluster, request = self._cluster, self._request
