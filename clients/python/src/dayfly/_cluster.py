@@ -7,19 +7,20 @@ import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, TypedDict
+from typing import Any, NamedTuple, TypedDict
 
 import httpx
 
 from . import _groups as groups
 from ._claims import Claims
 from ._direct import DefaultClient, DirectRequest
-from ._drivers import Acquire, Open, Plan, Receive, Resolve, Response
+from ._drivers import Acquire, Connect, Open, Plan, Receive, Resolve, Response
 from ._groups import GroupedCall
 from ._held_hits import HeldHits
 from ._keys import KeySource
 from ._names import PROBE_TYPE, UNSAFE_PATH, query_form
 from ._outage import OutageDetector
+from ._permits import Lane
 from ._values import Fresh, check_fresh
 
 EVENTS = "text/event-stream"
@@ -28,6 +29,9 @@ _NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 # asyncio raises RuntimeError if the caller's httpx client has a connection of another event loop.
 CONNECTION_ERRORS = (httpx.RequestError, OSError, RuntimeError)
 _HEALTH_CHECK_SECONDS = 0.4
+# A request that took longer to get its httpx client has waited for a connection.
+_QUEUED_SECONDS = 0.005
+FRESH = "dayfly-fresh"
 # How long the calls to a server that lacks the route for groups go alone.
 _UNGROUPED_SECONDS = 60
 _HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
@@ -44,6 +48,13 @@ class Settings(TypedDict, total=False):
     loss_timeout: float | None
     fresh: Fresh
     grouping: bool
+
+
+class Window(NamedTuple):
+    """Until when a request may wait for a connection, and when it must end."""
+
+    send_by: float
+    end: float
 
 
 @dataclass
@@ -75,6 +86,8 @@ class Request:
     # The keys on which its call keeps its order. None for a call's later requests, and for calls that
     # wait by design.
     claims: Claims | None = None
+    # Without a window, the request may wait for a connection as long as for its response.
+    window: Window | None = None
 
     @property
     def is_stream(self) -> bool:
@@ -111,6 +124,8 @@ class Failure:
     is_timeout: bool = False
     # The seconds that a function's invocation has left for retries, if the replica reports them.
     time_left: float | None = None
+    # The request only waited for a connection, which shows nothing about the replica.
+    was_queued: bool = False
 
     @property
     def is_silence(self) -> bool:
@@ -187,9 +202,11 @@ class Cluster:
         headers = yield from self._headers(request.headers | headers)
         outcome = yield from self._send_grouped(index, request, headers, limit)
         outcome = outcome or (yield from self._send_named(index, request, headers, limit))
-        if request.base is None and isinstance(outcome, Failure) and outcome.is_silence:
+        if request.base or (isinstance(outcome, Failure) and outcome.was_queued):
+            return outcome
+        if isinstance(outcome, Failure) and outcome.is_silence:
             self.outages.record_silence(index, began, f"{self.urls[index]}: {outcome.message}")
-        elif request.base is None:
+        else:
             self.outages.record_response()
         return outcome
 
@@ -204,8 +221,8 @@ class Cluster:
         if session is None or not is_supported or not groups.is_groupable(target, request.body):
             return None
         own, shared = groups.split_headers(headers)
-        key = (index, id(session), request.is_write, groups.without_session(shared))
-        send = partial(self._send_group, index, request.is_write)
+        key = (index, id(session), request.is_write, request.is_urgent, groups.without_session(shared))
+        send = partial(self._send_group, index, request)
         was_in_doubt, request.in_doubt = request.in_doubt, request.is_write
         outcome: Success | Failure | None
         try:
@@ -219,11 +236,19 @@ class Cluster:
         return outcome
 
     def _send_group(
-        self, index: int, is_write: bool, calls: Sequence[GroupedCall]
+        self, index: int, member: Request, calls: Sequence[GroupedCall]
     ) -> Plan[list[Success | Failure | None]]:
+        """`member` is the request of any of the calls."""
+        is_write = member.is_write
         path, body = "/v1/group/" + ("writes" if is_write else "reads"), f"[{','.join(call.text for call in calls)}]"
-        request, limit = Request("POST", path, body=body, is_write=is_write), max(call.limit for call in calls)
+        request = Request("POST", path, body=body, is_write=is_write, is_urgent=member.is_urgent)
+        limit = max(call.limit for call in calls)
+        # The calls' own timeouts are running, so a group waits only briefly for a connection.
+        now = time.monotonic()
+        request.window = Window(now + min(call.limit for call in calls) / 2, now + limit)
         whole = yield from self._send(self.urls[index], path, request, calls[-1].headers, limit)
+        if isinstance(whole, Failure) and whole.was_queued:
+            return [None] * len(calls)
         if isinstance(whole, Success) and len(results := whole.body.get("results", [])) == len(calls):
             return [_outcome_in_group(result, whole.headers) for result in results]
         failure = whole if isinstance(whole, Failure) else Failure("not the response to a group", 200, in_doubt=True)
@@ -265,24 +290,20 @@ class Cluster:
     def _send(
         self, base: str, target: str, request: Request, headers: dict[str, str], limit: float
     ) -> Plan[Success | Failure]:
-        http: httpx.Client | httpx.AsyncClient = yield Acquire()
-        if request.body is not None:
-            headers = headers | {"content-type": "application/json"}
-        target = _target(target, request)
-        body, connect = None if request.body is None else request.body.encode(), min(limit, self.timeout)
-        prepared: httpx.Request | DirectRequest
-        # `_feeds.py` needs httpx to interrupt a stream from another thread.
-        if isinstance(http, DefaultClient) and not request.is_stream and (origin := http.direct_origin(base)):
-            prepared = DirectRequest(origin, request.method, target, headers, body, limit, connect)
-        else:
-            path, _, text = target.partition("?")
-            timeout = httpx.Timeout(limit, connect=connect)
-            prepared = http.build_request(request.method, base + path, content=body, headers=headers, timeout=timeout)
-            if text:
-                # Keep the name's encoding, because an idempotency key needs one spelling in both forms.
-                prepared.url = prepared.url.copy_with(
-                    query=b"&".join(filter(None, [text.encode(), prepared.url.query]))
-                )
+        began, was_preferred = time.monotonic(), base == self.urls[self.preferred]
+        lane = _lane(base, request, headers)
+        seconds = limit if request.window is None else request.window.send_by - began
+        try:
+            http: httpx.Client | httpx.AsyncClient = yield Connect(lane, seconds)
+        except TimeoutError:
+            return Failure("all connections were in use", was_queued=True)
+        if lane and (now := time.monotonic()) - began > _QUEUED_SECONDS:
+            # Behind a frozen replica's requests, each would time out in its turn.
+            if was_preferred and base != self.urls[self.preferred]:
+                return Failure("the client failed over while all connections were in use", was_queued=True)
+            if request.window:
+                limit = max(min(limit, request.window.end - now), 0.001)
+        prepared = self._prepare(http, base, _target(target, request), request, headers, limit)
         end = time.monotonic() + max(limit, self.deadline)
         # Mark the write as in doubt before sending, in case an unexpected exception is raised.
         was_in_doubt, request.in_doubt = request.in_doubt, request.is_write
@@ -290,6 +311,29 @@ class Cluster:
         if isinstance(outcome, Failure) and not outcome.in_doubt:
             request.in_doubt = was_in_doubt
         return outcome
+
+    def _prepare(
+        self,
+        http: httpx.Client | httpx.AsyncClient,
+        base: str,
+        target: str,
+        request: Request,
+        headers: dict[str, str],
+        limit: float,
+    ) -> httpx.Request | DirectRequest:
+        if request.body is not None:
+            headers = headers | {"content-type": "application/json"}
+        body, connect = None if request.body is None else request.body.encode(), min(limit, self.timeout)
+        # `_feeds.py` needs httpx to interrupt a stream from another thread.
+        if isinstance(http, DefaultClient) and not request.is_stream and (origin := http.direct_origin(base)):
+            return DirectRequest(origin, request.method, target, headers, body, limit, connect)
+        path, _, text = target.partition("?")
+        timeout = httpx.Timeout(limit, connect=connect)
+        prepared = http.build_request(request.method, base + path, content=body, headers=headers, timeout=timeout)
+        if text:
+            # Keep the name's encoding, because an idempotency key needs one spelling in both forms.
+            prepared.url = prepared.url.copy_with(query=b"&".join(filter(None, [text.encode(), prepared.url.query])))
+        return prepared
 
     def _exchange(self, request: Request, send: Open, end: float) -> Plan[Success | Failure]:
         try:
@@ -329,6 +373,13 @@ class Cluster:
             if not (_HEADER_NAME.fullmatch(name) and _HEADER_VALUE.fullmatch(value)):
                 raise ValueError(f"the header {name!r} must be non-empty printable ASCII without surrounding spaces")
         return headers
+
+
+def _lane(base: str, request: Request, headers: dict[str, str]) -> Lane | None:
+    """Requests that wait by design have no lane, so that they cannot starve the others."""
+    if request.is_stream or request.hold is not None or "until" in request.query:
+        return None
+    return Lane(base, request.is_write or FRESH in headers, request.is_urgent)
 
 
 def _target(path: str, request: Request) -> str:

@@ -180,7 +180,11 @@ class DefaultClient(httpx.Client):
 
     def direct_origin(self, base: str) -> Origin | None:
         """Returns the connections to a base URL, unless its requests must go through httpx."""
-        origin = self._origins.get(base) or self._origins.setdefault(base, Origin(base, self._context))
+        if (origin := self._origins.get(base)) is None:
+            origin = Origin(base, self._context)
+            # This client may have inherited cookies from the one that it replaces.
+            origin.needs_httpx |= bool(self.cookies)
+            origin = self._origins.setdefault(base, origin)
         return None if origin.needs_httpx else origin
 
     def send_direct(self, request: DirectRequest) -> DirectResponse:

@@ -1,17 +1,16 @@
 """The blocking and asyncio drivers, which perform all I/O.
 
 The rest of the client is written as plans: generators that yield effects and receive their results.
-A plan has at most one open response. The driver closes it before the next request and when the plan
-finishes.
+A plan has at most one open response. The driver closes it at the end of its body, after an error,
+before the next request and when the plan finishes.
 """
 
 import asyncio
 import inspect
-import os
 import threading
 import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Sequence
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 from weakref import WeakSet
@@ -19,19 +18,33 @@ from weakref import WeakSet
 import httpx
 
 from ._claims import Claims
+from ._connections import Pool
 from ._direct import DefaultClient, DirectRequest, DirectResponse
+from ._exchange import Exchange
 from ._futures import within
 from ._groups import CALLS_MAX, GroupedCall, GroupQueue, partition
 from ._lock import LOCK
 from ._order import CallOrder, Place, Turn, TurnQueue, await_turn
-from ._pools import Pools, abandon, default_factory
+from ._permits import AsyncPermits, Lane
+from ._pools import Pools, default_factory
 
 T = TypeVar("T")
 Response: TypeAlias = httpx.Response | DirectResponse
 
 
 class Acquire:
-    """Results in the httpx client for this process and event loop."""
+    """Results in the httpx client for this process and event loop, for reading its settings."""
+
+
+@dataclass
+class Connect:
+    """Results in the httpx client for one request, once its lane has room.
+
+    Raises TimeoutError after `seconds`. A request without a lane does not wait.
+    """
+
+    lane: Lane | None
+    seconds: float
 
 
 @dataclass
@@ -87,7 +100,7 @@ class Emit(Generic[T]):
     value: T
 
 
-Effect: TypeAlias = Acquire | Open | Receive | Sleep | Spawn | Gather | GroupedCall | Turn | Resolve
+Effect: TypeAlias = Acquire | Connect | Open | Receive | Sleep | Spawn | Gather | GroupedCall | Turn | Resolve
 Plan: TypeAlias = Generator[Effect, Any, T]
 StreamPlan: TypeAlias = Generator[Effect | Emit[T], Any, None]
 
@@ -115,41 +128,6 @@ def resume(plan: StreamPlan[T], result: object, error: Exception | None) -> Effe
         return None
 
 
-class _Opened:
-    """The open response of a plan. A child process that inherits it neither reads nor closes it."""
-
-    def __init__(self) -> None:
-        self._response: Any = None
-        self._chunks: Any = None
-        self._pid = 0
-
-    def set(self, response: Response, chunks: object) -> None:
-        self._response, self._chunks, self._pid = response, chunks, os.getpid()
-
-    def chunks(self) -> Any:
-        if self._pid != os.getpid():
-            raise httpx.ReadError("the response belongs to the parent process")
-        return self._chunks
-
-    def close(self) -> None:
-        # The outcome of the request is known by now, and an error here must not replace it.
-        if response := self._take():
-            with suppress(Exception):
-                response.close()
-
-    async def aclose(self) -> None:
-        if response := self._take():
-            with suppress(Exception):
-                await response.aclose()
-
-    def _take(self) -> Any:
-        response, self._response = self._response, None
-        if response and self._pid != os.getpid():
-            abandon((response, self._chunks))
-            return None
-        return response
-
-
 class _Closable(Protocol):
     def close(self) -> None: ...
 
@@ -165,14 +143,16 @@ class Blocking:
 
     def __init__(self, http: httpx.Client | Callable[[], httpx.Client] | None, urls: Sequence[str]) -> None:
         if http is None or http is httpx.Client:
-            http = default_factory(httpx.Client if http else DefaultClient, urls)
-        self._pools = Pools[httpx.Client](http)
+            factory = default_factory(httpx.Client if http else DefaultClient, urls)
+            self._pools = Pools[httpx.Client](factory, is_default=True)
+        else:
+            self._pools = Pools(http, is_default=False)
         self.watches: WeakSet[_Closable] = WeakSet()
 
     @property
     def http(self) -> httpx.Client:
         """The httpx client of this process."""
-        return self._pools.get(None)[0]
+        return self._pools.get(None)[0].http
 
     @property
     def is_closed(self) -> bool:
@@ -185,7 +165,7 @@ class Blocking:
 
     def disconnect(self) -> None:
         """Closes the connections of this process. A later call opens new ones."""
-        if http := self._pools.take(None):
+        for http in self._pools.take(None):
             http.close()
 
     def run(self, plan: Plan[T]) -> T:
@@ -233,7 +213,7 @@ class Blocking:
         """Performs the plan's I/O, and leaves its values, turns and offers for a group to the caller."""
         result: object = None
         error: Exception | None = None
-        opened = _Opened()
+        exchange = Exchange()
         try:
             while effect := resume(plan, result, error):
                 result = error = None
@@ -245,15 +225,17 @@ class Blocking:
                     match effect:
                         case Acquire():
                             result = self.http
+                        case Connect():
+                            result = self._connect(effect, exchange)
                         case Open(http, request):
-                            opened.close()
                             is_direct = isinstance(request, DirectRequest)
                             result = response = (
                                 http.send_direct(request) if is_direct else http.send(request, stream=True)
                             )
-                            opened.set(response, response.iter_bytes())
+                            exchange.set(response, response.iter_bytes())
                         case Receive():
-                            result = next(opened.chunks(), None)
+                            if (result := next(exchange.chunks(), None)) is None:
+                                exchange.close()
                         case Sleep(seconds):
                             time.sleep(seconds)
                         case Spawn(other):
@@ -265,8 +247,21 @@ class Blocking:
                 except Exception as raised:
                     # Only the plan knows whether a write was sent.
                     error = raised
+                    exchange.close(error)
         finally:
-            opened.close()
+            exchange.close()
+
+    def _connect(self, connect: Connect, exchange: Exchange) -> object:
+        exchange.close()
+        pool, _ = self._pools.get(None)
+        if connect.lane and pool.is_default:
+            permits = pool.permits(connect.lane, threading.Semaphore)
+            if not permits.acquire(timeout=max(connect.seconds, 0)):
+                raise TimeoutError
+            exchange.hold(permits)
+            # The pool may have been closed meanwhile.
+            pool, _ = self._pools.get(None)
+        return exchange.lease(pool)
 
 
 class Asyncio:
@@ -274,8 +269,9 @@ class Asyncio:
 
     def __init__(self, http: httpx.AsyncClient | Callable[[], httpx.AsyncClient] | None, urls: Sequence[str]) -> None:
         if http is None or http is httpx.AsyncClient:
-            http = default_factory(httpx.AsyncClient, urls)
-        self._pools = Pools[httpx.AsyncClient](http)
+            self._pools = Pools[httpx.AsyncClient](default_factory(httpx.AsyncClient, urls), is_default=True)
+        else:
+            self._pools = Pools(http, is_default=False)
         self.watches: WeakSet[_Closable] = WeakSet()
         self._tasks: set[asyncio.Task[None]] = set()
         self._queues: dict[asyncio.AbstractEventLoop, GroupQueue] = {}
@@ -308,7 +304,7 @@ class Asyncio:
         place = place or self._new_place()
         result: object = None
         error: Exception | None = None
-        opened = _Opened()
+        exchange = Exchange()
         try:
             while effect := resume(plan, result, error):
                 result = error = None
@@ -320,13 +316,15 @@ class Asyncio:
                 try:
                     match effect:
                         case Acquire():
-                            result = await self._acquire()
+                            result = (await self._pool()).http
+                        case Connect():
+                            result = await self._connect(effect, exchange)
                         case Open(http, request):
-                            await opened.aclose()
                             result = response = await http.send(request, stream=True)
-                            opened.set(response, response.aiter_bytes())
+                            exchange.set(response, response.aiter_bytes())
                         case Receive():
-                            result = await anext(opened.chunks(), None)
+                            if (result := await anext(exchange.chunks(), None)) is None:
+                                await exchange.aclose()
                         case Sleep(seconds):
                             await asyncio.sleep(seconds)
                         case Spawn(other):
@@ -342,9 +340,10 @@ class Asyncio:
                             result = await value if inspect.isawaitable(value) else value
                 except Exception as raised:
                     error = raised
+                    await exchange.aclose(error)
         finally:
             place.leave()
-            await opened.aclose()
+            await exchange.aclose()
 
     def _new_place(self) -> Place:
         return Place(self._orders, asyncio.get_running_loop())
@@ -371,14 +370,24 @@ class Asyncio:
             loop.call_soon(lambda: self._queues.pop(loop).send())
         return await within(call.limit, self._queues[loop].add(call))
 
-    async def _acquire(self) -> httpx.AsyncClient:
+    async def _connect(self, connect: Connect, exchange: Exchange) -> object:
+        await exchange.aclose()
+        pool = await self._pool()
+        if connect.lane and pool.is_default:
+            permits = pool.permits(connect.lane, AsyncPermits)
+            await permits.acquire(connect.seconds)
+            exchange.hold(permits)
+            # The pool may have been closed meanwhile.
+            pool = await self._pool()
+        return exchange.lease(pool)
+
+    async def _pool(self) -> Pool[httpx.AsyncClient]:
         loop = asyncio.get_running_loop()
-        http, is_new = self._pools.get(loop)
+        pool, is_new = self._pools.get(loop)
         if is_new:
-            closer = self._close_with_loop(loop)
-            self._pools.set_closer(loop, closer)
-            await anext(closer)
-        return http
+            pool.closer = self._close_with_loop(loop)
+            await anext(pool.closer)
+        return pool
 
     async def _close_with_loop(self, loop: asyncio.AbstractEventLoop) -> AsyncGenerator[None, None]:
         """Closes the connections of a loop at its end.
@@ -389,5 +398,5 @@ class Asyncio:
         try:
             yield
         finally:
-            if http := self._pools.take(loop):
+            for http in self._pools.take(loop):
                 await http.aclose()

@@ -11,11 +11,10 @@ a fresh read can show that there is none.
 from typing import Any, Literal, get_args
 
 from ._client import Client, check_integration
-from ._cluster import Request
+from ._cluster import FRESH, Request
 from ._errors import Refused, Unavailable
 from ._eviction import evicting_caches
 from ._handles import NAME_BYTES_MAX, op
-from ._retries import FRESH
 from ._values import TTL_SECONDS_MAX, Fresh, Operation, RequestOptions, as_batch, to_json
 
 Outage = Literal["existing", "accept", "fail"]

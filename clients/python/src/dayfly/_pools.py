@@ -8,20 +8,19 @@ import asyncio
 import os
 import ssl
 from collections.abc import AsyncGenerator, Callable, Sequence
-from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Generic
 
 import httpx
 
+from ._connections import Http, Pool
 from ._direct import IDLE_CONNECTIONS_MAX
 from ._lock import LOCK
 from ._outbound import proxy_options, tls_context
 
-Http = TypeVar("Http", httpx.Client, httpx.AsyncClient)
 # A blocking client has no event loop.
 Loop = asyncio.AbstractEventLoop | None
 
-# Watches and `until` hold connections, so with a limit they could starve all other calls.
+# Watches and `until` would count against httpx's limit, so `_permits.py` bounds the other requests.
 _LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=IDLE_CONNECTIONS_MAX)
 # Objects of the parent process, kept alive forever. Closing or finalizing them could wait for a
 # lock of a thread that no longer exists, or remove a socket from the parent's epoll instance.
@@ -47,59 +46,49 @@ def default_factory(kind: Callable[..., Http], urls: Sequence[str]) -> Callable[
     return create
 
 
-@dataclass
-class _Pool(Generic[Http]):
-    http: Http
-    # An asyncio pool is closed by closing this generator.
-    closer: AsyncGenerator[None, None] | None = None
-
-
 class Pools(Generic[Http]):
-    """Creates httpx clients with a factory, or lends out the single client of the caller."""
+    """Creates pools with a factory of httpx clients, or lends out the single client of the caller."""
 
-    def __init__(self, source: Http | Callable[[], Http]) -> None:
+    def __init__(self, source: Http | Callable[[], Http], is_default: bool) -> None:
         self._source: Http | Callable[[], Http] = source
-        self._clients: dict[Loop, _Pool[Http]] = {}
+        self._is_default = is_default
+        self._pools: dict[Loop, Pool[Http]] = {}
+        self._borrowed: Pool[Http] | None = None if callable(source) else Pool(lambda: source, is_default=False)
         # The process of the last request. Servers such as uWSGI can fork without running Python's
         # fork hooks, so the process id is compared on each use.
         self._pid: int | None = None
         self.is_closed = False
 
-    def get(self, loop: Loop) -> tuple[Http, bool]:
-        """Returns the client for this process and loop, and whether this call created it."""
+    def get(self, loop: Loop) -> tuple[Pool[Http], bool]:
+        """Returns the pool for this process and loop, and whether this call created it."""
         if not callable(self._source):
-            return self._borrow(self._source), False
+            return self._borrow(), False
         with LOCK:
             if self.is_closed:
                 raise RuntimeError("the client is closed")
             self._leave_parent()
-            if loop in self._clients:
-                return self._clients[loop].http, False
+            if loop in self._pools:
+                return self._pools[loop], False
         # The factory may be slow, so it runs without the lock. If another thread is faster, this
-        # client has no connections yet and needs no closing.
-        created = self._source()
+        # pool has no connections yet and needs no closing.
+        created = Pool(self._source, self._is_default)
         with LOCK:
-            self._clients = {it: pool for it, pool in self._clients.items() if it is None or not it.is_closed()}
-            http = self._clients.setdefault(loop, _Pool(created)).http
-        return http, http is created
-
-    def set_closer(self, loop: Loop, closer: AsyncGenerator[None, None]) -> None:
-        """Stores the closer of the client that `get` has just created."""
-        with LOCK:
-            self._clients[loop].closer = closer
+            self._pools = {it: pool for it, pool in self._pools.items() if it is None or not it.is_closed()}
+            pool = self._pools.setdefault(loop, created)
+        return pool, pool is created
 
     def closer(self, loop: Loop) -> AsyncGenerator[None, None] | None:
-        """Returns the closer of a loop's client, if there is one."""
+        """Returns the closer of a loop's pool, if there is one."""
         with LOCK:
             self._leave_parent()
-            return self._clients[loop].closer if loop in self._clients else None
+            return self._pools[loop].closer if loop in self._pools else None
 
-    def take(self, loop: Loop) -> Http | None:
-        """Removes the client of a loop, if there is one. The caller closes it."""
+    def take(self, loop: Loop) -> list[Http]:
+        """Removes the pool of a loop, if there is one. The caller closes its httpx clients."""
         with LOCK:
             self._leave_parent()
-            pool = self._clients.pop(loop, None)
-        return pool.http if pool else None
+            pool = self._pools.pop(loop, None)
+        return pool.clients() if pool else []
 
     def shut(self) -> None:
         """Rejects further requests, unless the httpx client belongs to the caller."""
@@ -107,12 +96,13 @@ class Pools(Generic[Http]):
 
     def _leave_parent(self) -> None:
         if callable(self._source) and self._pid != os.getpid():
-            if self._clients:
-                abandon(self._clients)
-            self._clients, self._pid = {}, os.getpid()
+            if self._pools:
+                abandon(self._pools)
+            self._pools, self._pid = {}, os.getpid()
 
-    def _borrow(self, http: Http) -> Http:
-        if http.is_closed:
+    def _borrow(self) -> Pool[Http]:
+        assert self._borrowed, "a source that is not a factory has a pool"
+        if self._borrowed.http.is_closed:
             raise RuntimeError("the httpx client is closed")
         if self._pid not in (None, os.getpid()):
             raise RuntimeError(
@@ -120,4 +110,4 @@ class Pools(Generic[Http]):
                 "parent; nothing was sent. Pass a function instead, as in http=lambda: httpx.Client(...)"
             )
         self._pid = os.getpid()
-        return http
+        return self._borrowed

@@ -9,7 +9,7 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from ._cluster import Failure, Request, Success
+from ._cluster import FRESH, Failure, Request, Success, Window
 from ._drivers import Plan, Sleep
 from ._errors import DayflyError, Refused, Unavailable
 from ._failures import final_error, session_lost
@@ -22,7 +22,6 @@ from ._waiver import Waiver
 if TYPE_CHECKING:
     from ._requester import Requester
 
-FRESH = "dayfly-fresh"
 # Long waits are split into polls of this length, so that a frozen replica is detected and no proxy
 # times out.
 _POLL_SECONDS = 10
@@ -99,6 +98,7 @@ class Retries:
         if request.is_urgent and cluster.outages.is_known:
             yield from self._fail_unless_recovered()
         self._index = cluster.preferred
+        request.window = Window(self._end - self._shortest_attempt(), self._end)
         request.group_session = self._session if cluster.grouping and self._is_plain() else None
         while True:
             attempt = self._next_attempt()
@@ -183,7 +183,7 @@ class Retries:
     def _wait_for_broker(self, attempt: _Attempt) -> Plan[Success | Failure]:
         """Makes one long attempt. The replica responds as soon as the broker does, or turns out to be down."""
         mark_retry(self._request)
-        attempt.limit = _SLOW_BROKER_SECONDS
+        attempt.limit, self._request.window = _SLOW_BROKER_SECONDS, None
         return self._send(attempt)
 
     def _may_repeat(self) -> bool:
@@ -208,7 +208,7 @@ class Retries:
         if not (failure.is_transient and self._may_repeat()):
             self._failures = {url: failure}
         # If the deadline cut this attempt short, keep the previous, more informative failure.
-        elif failure.status or url not in self._failures or now < self._end:
+        elif failure.status or url not in self._failures or (now < self._end and not failure.was_queued):
             self._failures.pop(url, None)
             self._failures[url] = failure
 
@@ -231,6 +231,9 @@ class Retries:
         """Chooses the next URL, and waits if necessary. Returns whether another attempt follows."""
         if not failure.is_transient:
             return False
+        if failure.was_queued:
+            self._index = self._cluster.preferred
+            return not is_last and self._left() > self._shortest_attempt()
         if is_last or not self._may_repeat():
             self._cluster.leave(attempt.index)
             return False
