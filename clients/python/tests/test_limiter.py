@@ -145,3 +145,11 @@ def test_hits_count_in_the_process_while_the_replica_is_busy(urls: list[str], al
         assert db.limiter("held", limit=9, window=3600, algorithm=algorithm).hit("a").remaining == 5
     with Client(urls[0], timeout=TEST_TIMEOUT, deadline=TEST_TIMEOUT) as other:
         assert other.limiter("held", limit=9, window=3600, algorithm=algorithm).peek("a").remaining == 5
+
+
+def test_a_hit_reads_first_only_once_its_fixed_window_is_full(urls: list[str]) -> None:
+    methods = list[str]()
+    with httpx.Client(event_hooks={"request": [lambda request: methods.append(request.method)]}) as http:
+        db = Client(urls[0], http=http, timeout=TEST_TIMEOUT, deadline=TEST_TIMEOUT)
+        assert [db.limiter("flood", limit=2, window=3600).hit("a").allowed for _ in range(4)] == [1, 1, 0, 0]
+    assert methods == ["POST", "POST", "GET", "GET"]

@@ -15,6 +15,7 @@ from . import _groups as groups
 from ._claims import Claims
 from ._direct import DefaultClient, DirectRequest
 from ._drivers import Acquire, Connect, Open, Plan, Receive, Resolve, Response
+from ._full_windows import FullWindows
 from ._groups import GroupedCall
 from ._held_hits import HeldHits
 from ._keys import KeySource
@@ -161,6 +162,7 @@ class Cluster:
     ungrouped_until: dict[int, float] = field(default_factory=dict, init=False, repr=False)
     keys: KeySource = field(default_factory=KeySource, init=False, repr=False)
     held_hits: HeldHits = field(default_factory=HeldHits, init=False, repr=False)
+    full_windows: FullWindows = field(default_factory=FullWindows, init=False, repr=False)
     outages: OutageDetector = field(init=False, repr=False)
     # Callbacks for the writes that may concern a prefix, even failed ones, each with its prefix.
     write_observers: dict[Callable[[], None], str] = field(default_factory=dict, init=False, repr=False)

@@ -48,6 +48,7 @@ class _Window(ABC):
 
     def __init__(self, requester: Requester, key: str, window_ms: int, access: Access) -> None:
         """`access` is that of the whole call, which keeps one turn for all its requests."""
+        self.key, self.is_fresh = key, bool(requester.fresh)
         self._claims = Claims({KeyName(self.type, key): access})
         self._requester, self._window_ms = requester, window_ms
         self._path = f"/v1/data/{self.type}/{segment(key)}"
@@ -187,15 +188,32 @@ class Limiter(Bound[M]):
     @call
     def hit(self, id: str, *, cost: int = 1, fresh: Fresh | None = None) -> Plan[LimitDecision]:
         """Counts a hit if it fits in the limit. A rejected hit is not counted."""
-        # Read first, so that a flood of rejected hits causes no writes.
-        before = yield from self._peek(self._window(id, HIT, fresh), cost)
-        if not before.allowed:
-            return before
-        window = self._window(id, HIT)
+        self._check_cost(cost)
+        window = self._window(id, HIT, fresh)
+        decision = self._decide((yield from window.read()), cost) if self._must_read_first(window, cost) else None
+        if decision is None or decision.allowed:
+            decision = yield from self._count(self._window(id, HIT), cost)
+        if self._algorithm == "fixed" and decision.remaining == 0:
+            self._requester.cluster.full_windows.add(window.key, decision.reset_at)
+        else:
+            self._requester.cluster.full_windows.forget(window.key)
+        return decision
+
+    def _must_read_first(self, window: _Window, cost: int) -> bool:
+        """A read keeps a rejected hit from being counted until its refund.
+
+        That count changes no decision if a fixed window is already full, so only a flood of such
+        hits needs the read, to avoid writes.
+        """
+        if self._algorithm != "fixed" or cost > 1 or window.is_fresh:
+            return True
+        return self._requester.cluster.full_windows.has(window.key, _now_ms())
+
+    def _count(self, window: _Window, cost: int) -> Plan[LimitDecision]:
         slots, ends_at = yield from window.add(cost)
         if sum(slots.values()) <= self._limit:
             return self._decide(slots, 0)
-        # Concurrent hits have used up the limit since the read.
+        # Other hits have used up the limit.
         yield from window.refund(cost, ends_at)
         if ends_at in slots:
             slots[ends_at] -= cost
@@ -204,18 +222,18 @@ class Limiter(Bound[M]):
     @call
     def peek(self, id: str, *, cost: int = 1, fresh: Fresh | None = None) -> Plan[LimitDecision]:
         """Returns whether a hit would be allowed, without counting it."""
-        return self._peek(self._window(id, READ, fresh), cost)
+        self._check_cost(cost)
+        return self._decide((yield from self._window(id, READ, fresh).read()), cost)
 
     @call
     def reset(self, id: str) -> Plan[None]:
         """Forgets the hits of this id."""
         return self._window(id, EXCLUSIVE).delete()
 
-    def _peek(self, window: _Window, cost: int) -> Plan[LimitDecision]:
+    def _check_cost(self, cost: int) -> None:
         _check_positive("cost", cost)
         if cost > self._limit:
             raise ValueError(f"a cost of {cost} can never fit in the limit of {self._limit}")
-        return self._decide((yield from window.read()), cost)
 
     def _window(self, id: str, access: Access, fresh: Fresh | None = False) -> FixedWindow | _SlidingWindow:
         if not isinstance(id, str):

@@ -8,24 +8,38 @@ The writes of a login need the broker's confirm. A fresh read therefore finds ev
 a fresh read can show that there is none.
 """
 
-from typing import Any, Literal, get_args
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any, Literal, NamedTuple, get_args
 
 from ._client import Client, check_integration
 from ._cluster import FRESH, Request
 from ._errors import Refused, Unavailable
 from ._eviction import evicting_caches
 from ._handles import NAME_BYTES_MAX, op
+from ._requester import Requester
+from ._session import Session
 from ._values import TTL_SECONDS_MAX, Fresh, Operation, RequestOptions, as_batch, to_json
 
 Outage = Literal["existing", "accept", "fail"]
 _WriteOutage = Literal["accept", "fail"]
 # How long a logout is recorded: the default retention, for which a replica may lag.
 _LOGOUT_SECONDS = 7200
-_BEST_EFFORT: RequestOptions = {"confirm": "best-effort"}
+_CONFIRMATIONS: dict[_WriteOutage | None, RequestOptions] = {
+    "fail": {},
+    "accept": {"confirm": "best-effort"},
+    None: {"confirm": "local"},
+}
 _UNDECIDED = (
     "this replica lacks the session, and cannot tell whether another has it: "
     "it is cut off from the broker, or a proxy drops the header dayfly-fresh"
 )
+
+
+class Lookup(NamedTuple):
+    text: str | None
+    has_reached_broker: bool
 
 
 class Logins:
@@ -43,13 +57,17 @@ class Logins:
 
         The id may be any text from a cookie.
         """
+        return self.look_up(id).text
+
+    def look_up(self, id: str) -> Lookup:
+        """Like `load`, but also reports whether the replica has reached the broker."""
         attempts: list[Fresh | None] = [None, "best-effort"]
         for fresh in attempts:
             (is_valid, text), is_fresh = self._read(id, "dwflag", "lwwregister", fresh=fresh)
             if is_valid and isinstance(text, str):
-                return text
+                return Lookup(text, is_fresh)
             if is_valid is False or is_fresh:
-                return None
+                return Lookup(None, is_fresh and self._fits(id))
         raise Unavailable(_UNDECIDED, 503, "not_yet")
 
     def validity(self, id: str, fresh: Fresh | None = None) -> bool | None:
@@ -57,12 +75,25 @@ class Logins:
         [is_valid], _ = self._read(id, "dwflag", fresh=fresh)
         return None if is_valid is None else bool(is_valid)
 
-    def create(self, id: str, text: str, seconds: float) -> None:
-        """Starts a session. The id must never have been used."""
-        key, ttl = self._prefix + id, min(seconds, TTL_SECONDS_MAX)
-        if ttl > 0:
-            data = op.lwwregister(key).set(text, expires_in=ttl)
-            self._write(self._login_outage, data, op.dwflag(key).enable(expires_in=ttl))
+    def create(self, id: str, text: str, seconds: float, former: str | None = None) -> None:
+        """Starts a session, and ends `former` in the same write. No browser may have had the id."""
+        self._start(self._login_outage, id, text, seconds, former)
+
+    def begin(self, id: str, text: str, seconds: float, former: str | None) -> None:
+        """Like `create`, but does not wait for the broker. Call `finish` before a browser gets the id."""
+        self._start(None, id, text, seconds, former)
+
+    def finish(self, id: str, text: str, seconds: float, former: str | None) -> bool:
+        """Confirms a session from `begin`. Returns False if it has ended.
+
+        It repeats the whole write, because the replica that has the first one may have died.
+        """
+        if self.validity(id, fresh=False) is False:
+            return False
+        self.create(id, text, seconds, former)
+        if seconds <= 0:
+            self.destroy(id)
+        return True
 
     def update(self, id: str, text: str | None, seconds: float, is_login: bool = False) -> bool:
         """Renews a session, and replaces its text unless that is None. Returns False if it has ended."""
@@ -72,30 +103,56 @@ class Logins:
         key, ttl = self._prefix + id, min(seconds, TTL_SECONDS_MAX)
         if ttl <= 0:
             self.destroy(id)
-            return True
-        register = op.lwwregister(key)
-        data = register.expire(expires_in=ttl) if text is None else register.set(text, expires_in=ttl)
-        outage = self._login_outage if is_login else self._change_outage
-        try:
-            self._write(None if text is None else outage, data, op.dwflag(key).expire(expires_in=ttl))
-        except Unavailable as error:
-            # If the replica has no room for more unconfirmed writes, a later request renews the session.
-            if text is not None or error.code != "busy":
-                raise
+        elif text is None:
+            self._renew(key, ttl)
+        else:
+            outage = self._login_outage if is_login else self._change_outage
+            self._write(outage, op.lwwregister(key).set(text, expires_in=ttl), op.dwflag(key).expire(expires_in=ttl))
         return True
 
     def destroy(self, id: str) -> None:
         if not self._fits(id):
             return
-        key = self._prefix + id
-        data, flag = op.lwwregister(key).delete(), op.dwflag(key)
         try:
-            self._write(self._change_outage, data, flag.disable(expires_in=_LOGOUT_SECONDS))
+            self._write(self._change_outage, *self._logout(id))
         except Refused as error:
             if error.code != "store_full":
                 raise
             # There is no room to record the logout, but a session without a flag is invalid too.
-            self._write(self._change_outage, data, flag.delete())
+            key = self._prefix + id
+            self._write(self._change_outage, op.lwwregister(key).delete(), op.dwflag(key).delete())
+
+    def _start(self, outage: _WriteOutage | None, id: str, text: str, seconds: float, former: str | None) -> None:
+        key, ttl = self._prefix + id, min(seconds, TTL_SECONDS_MAX)
+        if ttl > 0:
+            creation = [op.lwwregister(key).set(text, expires_in=ttl), op.dwflag(key).enable(expires_in=ttl)]
+            try:
+                return self._write(outage, *creation, *(self._logout(former) if former else ()))
+            except Refused as error:
+                if error.code != "store_full" or not former:
+                    raise
+            # There may be room for the session, though not for the record of the logout.
+            self._write(outage, *creation)
+        if former:
+            self.destroy(former)
+
+    def _logout(self, id: str) -> list[Operation[Any]]:
+        key = self._prefix + id
+        return (
+            [op.lwwregister(key).delete(), op.dwflag(key).disable(expires_in=_LOGOUT_SECONDS)] if self._fits(id) else []
+        )
+
+    def _renew(self, key: str, ttl: float) -> None:
+        """Returns once the replica has the renewal, so a function may then be frozen."""
+        renewal = [op.lwwregister(key).expire(expires_in=ttl), op.dwflag(key).expire(expires_in=ttl)]
+        # With a copy of the session, later requests do not wait for this unconfirmed write.
+        requester = replace(self._requester, session=Session(self._requester.session._unwaived()))
+        try:
+            evicting_caches(self.client, partial(self._send, requester, None, renewal))
+        except Unavailable as error:
+            # If the replica has no room for more unconfirmed writes, a later request renews the session.
+            if error.code != "busy":
+                raise
 
     def _fits(self, id: str) -> bool:
         return id.isprintable() and len((self._prefix + id).encode()) <= NAME_BYTES_MAX
@@ -110,10 +167,9 @@ class Logins:
         return [item.get("value") for item in response.body["values"]], response.headers.get(FRESH) == "true"
 
     def _write(self, outage: _WriteOutage | None, *operations: Operation[Any]) -> None:
-        """Without `outage`, waits only briefly for the broker."""
+        evicting_caches(self.client, partial(self._send, self._requester, outage, operations))
 
-        def send() -> None:
-            request = Request("POST", "/v1/batch", body=to_json(as_batch(operations)), outage=outage, is_urgent=True)
-            self.client._mode.run(self._requester.write(request, {} if outage == "fail" else _BEST_EFFORT))
-
-        evicting_caches(self.client, send)
+    def _send(self, requester: Requester, outage: _WriteOutage | None, operations: Sequence[Operation[Any]]) -> None:
+        """Without `outage`, does not wait for the broker."""
+        request = Request("POST", "/v1/batch", body=to_json(as_batch(operations)), outage=outage, is_urgent=True)
+        self.client._mode.run(requester.write(request, _CONFIRMATIONS[outage]))

@@ -5,8 +5,9 @@ The setting `DAYFLY_URL` holds one URL or several, `DAYFLY_OPTIONS` the keyword 
 """
 
 from functools import lru_cache
-from typing import Any
+from typing import Any, NamedTuple
 
+from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.contrib.sessions.backends.base import VALID_KEY_CHARS, CreateError, SessionBase, UpdateError
 from django.core.exceptions import ImproperlyConfigured
@@ -24,6 +25,11 @@ def get_client() -> Client:
     return configured_client()
 
 
+class _KeyChange(NamedTuple):
+    former: str | None
+    key: str
+
+
 class SessionStore(SessionBase):
     """A session that no concurrent save can restore after a logout.
 
@@ -34,9 +40,15 @@ class SessionStore(SessionBase):
     _stored: bytes | None = None
     # Whether this object has created the session. A login stores the user only after that.
     _is_login = False
+    # Whether the replica reached the broker when it loaded the session.
+    _has_reached_broker = False
+    # The change of key that the next save must confirm.
+    _unconfirmed: _KeyChange | None = None
 
     def load(self) -> dict[str, Any]:
-        text = _logins().load(self.session_key) if self.session_key else None
+        text = None
+        if self.session_key:
+            text, self._has_reached_broker = _logins().look_up(self.session_key)
         if text is None:
             self._session_key = None
             return {}
@@ -48,9 +60,25 @@ class SessionStore(SessionBase):
         return bool(session_key and _logins().validity(session_key))
 
     def create(self) -> None:
-        # A key with 165 random bits needs no check for collisions.
-        self._insert(get_random_string(32, VALID_KEY_CHARS))
+        self._insert(_new_key())
         self.modified = True
+
+    def cycle_key(self) -> None:
+        """Moves the data to a new key, and ends the former session in the same write.
+
+        A login saves the session afterwards, so only that save needs to wait for the broker. If the
+        broker may be away, this write waits too, so that a failed login keeps the former session.
+        """
+        data = dict(self.items())
+        change = _KeyChange(self.session_key, _new_key())
+        start = _logins().begin if self._has_reached_broker else _logins().create
+        start(change.key, self.encode(data), self.get_expiry_age(), change.former)
+        self._unconfirmed = change if self._has_reached_broker else None
+        self._adopt(change.key, data)
+        self.modified, self._has_reached_broker = True, False
+
+    async def acycle_key(self) -> None:
+        await sync_to_async(self.cycle_key)()
 
     def save(self, must_create: bool = False) -> None:
         if must_create and self.session_key:
@@ -61,12 +89,16 @@ class SessionStore(SessionBase):
         data = dict(self.items())
         if self.session_key is None:
             return self.create()
-        # Unchanged data must not replace a newer change that this replica lacks.
-        serialized = self.serializer().dumps(data)
-        text = self.encode(data) if serialized != self._stored else None
-        if not _logins().update(self.session_key, text, self.get_expiry_age(), self._is_login):
+        key, seconds, serialized = self.session_key, self.get_expiry_age(), self.serializer().dumps(data)
+        if self._unconfirmed and self._unconfirmed.key == key:
+            is_valid = _logins().finish(key, self.encode(data), seconds, self._unconfirmed.former)
+        else:
+            # Unchanged data must not replace a newer change that this replica lacks.
+            text = self.encode(data) if serialized != self._stored else None
+            is_valid = _logins().update(key, text, seconds, self._is_login)
+        if not is_valid:
             raise UpdateError
-        self._stored = serialized
+        self._stored, self._unconfirmed = serialized, None
 
     def delete(self, session_key: str | None = None) -> None:
         if key := self.session_key if session_key is None else session_key:
@@ -79,7 +111,15 @@ class SessionStore(SessionBase):
     def _insert(self, key: str) -> None:
         data = self._get_session(no_load=True)  # type: ignore[attr-defined]
         _logins().create(key, self.encode(data), self.get_expiry_age())
+        self._adopt(key, data)
+
+    def _adopt(self, key: str, data: dict[str, Any]) -> None:
         self._session_key, self._stored, self._is_login = key, self.serializer().dumps(data), True
+
+
+def _new_key() -> str:
+    # A key with 165 random bits needs no check for collisions.
+    return get_random_string(32, VALID_KEY_CHARS)
 
 
 def _logins() -> Logins:

@@ -8,7 +8,7 @@ import flask
 from flask import Flask, Request, Response, sessions
 
 from ._client import Client
-from ._errors import Unavailable
+from ._errors import DayflyError, Unavailable
 from ._logins import Logins, Outage
 from ._values import Fresh
 
@@ -103,18 +103,20 @@ class SessionInterface(sessions.SessionInterface):
 
     def _replace(self, app: Flask, session: ServerSession, former: str) -> str | None:
         """Ends the session `former`, and returns the id of a new one with the remaining items, if any."""
-        if self._user(session):
+        try:
+            if session:
+                return self._create(app, session, former)
+        except DayflyError:
             # A login that fails must leave the former session intact, whereas a logout must end it.
-            sid = self._create(app, session)
-            self._logins.destroy(former)
-            return sid
+            if self._user(session):
+                raise
         self._logins.destroy(former)
         session.sid = None
         return self._store(app, session)
 
-    def _create(self, app: Flask, session: ServerSession) -> str:
+    def _create(self, app: Flask, session: ServerSession, former: str | None = None) -> str:
         sid, text = secrets.token_urlsafe(24), self.serializer.dumps(dict(session))
-        self._logins.create(sid, text, app.permanent_session_lifetime.total_seconds())
+        self._logins.create(sid, text, app.permanent_session_lifetime.total_seconds(), former)
         session.sid, session._loaded_text = sid, text
         session._loaded_user, session._needs_new_id = self._user(session), False
         return sid
