@@ -4,10 +4,11 @@ import { DayflyError, isControlFlow } from "./error.js";
 import { Exchanges } from "./exchanges.js";
 import { LOCAL } from "./local.js";
 import { LossDetector } from "./loss.js";
+import { Order } from "./order.js";
 import { OutageDetector, PROBE_TIMEOUT_MS } from "./outage.js";
 import { Session } from "./session.js";
 import { aborted, timing, within } from "./time.js";
-import { URGENT, URGENT_DEADLINE_MS } from "./urgent.js";
+import { URGENT, URGENT_DEADLINE_MS } from "./policy.js";
 
 /**
  * @typedef {object} Call A request and its progress.
@@ -28,10 +29,14 @@ import { URGENT, URGENT_DEADLINE_MS } from "./urgent.js";
  * @property {boolean} [isUrgent]
  * @property {boolean} [acceptIncomplete]
  * @property {boolean} [mayGroup] Whether its next attempt may share a request with other calls.
+ * @property {import("./connections.js").Lane} [lane]
+ * @property {import("./order.js").Ticket} [ticket] Its place in the queues of its keys.
  * @property {boolean} [inDoubt] Whether some attempt at this write may have been applied.
  * @property {boolean} [isSessionAhead]
  * @property {{token: string, opaque: string}} [attached] The session's part of `headers`.
  *
+ * @typedef {import("./exchanges.js").Result} Result
+ * @typedef {import("../index.js").Options & {[LOCAL]?: import("./local.js").Local}} ClientOptions
  * @typedef {{deadlineMs: number, timeoutMs: number, onRetry?: (error: DayflyError) => void}} Limits
  */
 
@@ -49,8 +54,8 @@ export class Cluster {
    * already has the client's writes.
    */
   current = 0;
+  order = new Order();
   #outages;
-  #exchanges;
 
   constructor(/** @type {string | string[]} */ urls, options) {
     this.urls = [urls].flat().map(baseUrl);
@@ -62,7 +67,7 @@ export class Cluster {
     this.session.import(options.session || "");
     this.losses = new LossDetector(this.urls, this.session, options.lossTimeoutMs);
     this.#outages = new OutageDetector(this.urls);
-    this.#exchanges = new Exchanges(options);
+    this.exchanges = new Exchanges(options, (dispatch, result) => this.#record(dispatch, result));
   }
 
   get hasOutage() {
@@ -139,12 +144,13 @@ export class Cluster {
    * @param {AbortSignal} [signal]
    */
   attempt(url, call, limitMs, seconds, signal) {
-    if (this.local) return this.#exchanges.send(url, call, limitMs, seconds, signal);
-    const began = timing.now();
-    return this.#exchanges.send(url, call, limitMs, seconds, signal).then((result) => {
-      if (!signal?.aborted) this.#outages.record(url, began, result.error);
-      return result;
-    });
+    return this.exchanges.send({ url, call, began: timing.now(), limitMs, seconds, signal });
+  }
+
+  /** @type {(dispatch: import("./group.js").Dispatch, result: Result) => Result} */
+  #record({ url, began }, result) {
+    if (!this.local) this.#outages.record(url, began, result.error);
+    return result;
   }
 
   async failUnlessRecovered() {

@@ -1,5 +1,6 @@
 import { importLines } from "./backup.js";
 import { bindMethods } from "./bind.js";
+import { distinct, IN_ORDER, modeOf, READ } from "./claims.js";
 import { Trigger, View } from "./definitions.js";
 import { checkOptions } from "./error.js";
 import { FRESH, FRESH_HEADER, isDataPath } from "./fresh.js";
@@ -19,8 +20,10 @@ import {
   toWire,
 } from "./handles.js";
 import { Limiter } from "./limiter.js";
+import { LOCAL } from "./local.js";
+import { keepsRunning } from "./platform.js";
 import { CALL_OPTIONS, query, READ_OPTIONS, Transport, WRITE_OPTIONS } from "./transport.js";
-import { WITH_DEADLINES } from "./urgent.js";
+import { KEEPS_RUNNING, WITH_DEADLINES } from "./policy.js";
 import { watch, WATCH_OPTIONS } from "./watch.js";
 
 const CONNECTION_OPTIONS = [
@@ -58,6 +61,8 @@ export class Dayfly {
       value: () => (sessionless ??= new Dayfly(urls, { ...options, session: false, fresh: false })),
     });
     Object.defineProperty(this, ON_WRITE, { value: this.#onWrite.bind(this) });
+    Object.defineProperty(this, IN_ORDER, { value: this.#transport.inOrder.bind(this.#transport) });
+    Object.defineProperty(this, KEEPS_RUNNING, { value: keepsRunning() && !options[LOCAL]?.mayFreeze });
     Object.defineProperty(this, INTERNAL_COUNTER, {
       value: (/** @type {string} */ key) => new Counter(this.#transport, "pncounter", key, () => 0, true),
     });
@@ -96,7 +101,9 @@ export class Dayfly {
     checkOptions(options, [...WRITE_OPTIONS, "changed"]);
     if (!Array.isArray(operations)) throw new TypeError("a batch must be an array of operations");
     const prefer = options.changed && "return=representation";
-    const request = { method: "POST", path: "/v1/batch", body: operations.map(toWire), write: true, prefer };
+    const body = operations.map(toWire);
+    const claims = distinct(body.map((wire) => ({ key: wire.key, mode: modeOf(wire.type, wire) })));
+    const request = { method: "POST", path: "/v1/batch", body, write: true, prefer, claims };
     return (await this.#transport.send(request, options)).json;
   }
 
@@ -104,7 +111,8 @@ export class Dayfly {
     checkOptions(options, READ_OPTIONS);
     if (!Array.isArray(keys)) throw new TypeError("read takes an array of handles or of {type, key}");
     const body = keys.map(({ type, key }) => ({ type, key }));
-    const { json, headers } = await this.#transport.send({ method: "POST", path: "/v1/read", body }, options);
+    const claims = distinct(body.map(({ key }) => ({ key, mode: READ })));
+    const { json, headers } = await this.#transport.send({ method: "POST", path: "/v1/read", body, claims }, options);
     const result = {
       values: json.values.map(({ value }) => value),
       observed: headers.get("dayfly-context") ?? undefined,

@@ -6,7 +6,8 @@
 // last.
 
 import { inBatches } from "./cache-entries.js";
-import { bestEffort, STORE_PERCENT, urgent } from "./urgent.js";
+import { asStep } from "./claims.js";
+import { bestEffort, STORE_PERCENT, urgent } from "./policy.js";
 
 /**
  * @typedef {import("../index.js").Dayfly} Dayfly
@@ -122,13 +123,15 @@ export class Eviction {
 
   /**
    * Sends a batch, and evicts entries until it fits. Rejects with `store_full` if it cannot fit.
-   * @param {() => BatchChange[]} batch Returns the changes that are still wanted.
+   * The caller must have claimed its keys.
+   * @param {BatchChange[]} batch
    * @param {boolean} isSmall
+   * @param {number} queuedMs
    */
-  async write(batch, isSmall) {
+  async write(batch, isSmall, queuedMs) {
     const kind = isSmall ? "small" : "large";
-    const attempt = () => this.#attempt(batch(), kind);
-    const rejection = await attempt();
+    const attempt = () => this.#attempt(batch, kind, 0);
+    const rejection = await this.#attempt(batch, kind, queuedMs);
     if (!rejection) return;
     const error = await this.#caches.inTurn(async () => {
       if (performance.now() < this.#pausedUntil[kind]) return rejection;
@@ -141,11 +144,14 @@ export class Eviction {
     if (error) throw error;
   }
 
-  async #attempt(/** @type {BatchChange[]} */ batch, /** @type {"small" | "large"} */ kind) {
-    if (batch.length === 0) return undefined;
+  async #attempt(
+    /** @type {BatchChange[]} */ batch,
+    /** @type {"small" | "large"} */ kind,
+    /** @type {number} */ queuedMs,
+  ) {
     const percent = kind === "small" && performance.now() < this.#small.until ? this.#small.percent : this.#percent;
     const error = await fullness(
-      this.#db.batch(batch, Object.assign(bestEffort(this.#options), { [STORE_PERCENT]: percent })),
+      this.#db.batch(batch, asStep({ ...bestEffort(this.#options), [STORE_PERCENT]: percent }, queuedMs)),
     );
     if (!error) this.#pausedUntil[kind] = 0;
     return error;
@@ -246,7 +252,8 @@ async function deleteAll(
   /** @type {CallOptions} */ options,
 ) {
   for (const batch of inBatches(victims.map(({ deletions }) => deletions))) {
-    await db.batch(batch.flat(), bestEffort(options));
+    // The writes that have claimed these keys may be waiting for this eviction.
+    await db.batch(batch.flat(), asStep(bestEffort(options)));
   }
 }
 

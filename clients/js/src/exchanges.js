@@ -9,11 +9,30 @@ import { LOCAL } from "./local.js";
 import { sendNamed } from "./names.js";
 import { groupsByDefault, isEdgeRuntime } from "./platform.js";
 import { allPreferences } from "./preferences.js";
-import { aborted, Deadline } from "./time.js";
+import { aborted, Deadline, timing } from "./time.js";
 
 /**
  * @typedef {import("./cluster.js").Call} Call
+ * @typedef {import("./group.js").Dispatch} Dispatch
  * @typedef {import("./http.js").Reply} Reply
+ *
+ * @typedef {object} Success
+ * @property {undefined} [error]
+ * @property {undefined} [retry]
+ * @property {import("./http.js").ReplyHeaders} headers
+ * @property {any} [json] Absent for a missing key.
+ * @property {ReadableStream<Uint8Array>} [stream]
+ * @property {number} [bytes]
+ * @property {number} [index] That of the URL that has responded.
+ *
+ * @typedef {object} Failure
+ * @property {DayflyError} error
+ * @property {import("./http.js").ReplyHeaders} [headers]
+ * @property {boolean} [retry] Whether another attempt may succeed.
+ * @property {boolean} [inDoubt] Whether a write may have been applied.
+ * @property {boolean} [isDown] Whether the connection was refused.
+ *
+ * @typedef {Success | Failure} Result
  */
 
 /** Node's error codes for a request that was never sent. Browsers do not expose the cause. */
@@ -29,7 +48,14 @@ export class Exchanges {
   #send;
   #groups;
 
-  constructor(options) {
+  #record;
+
+  /**
+   * @param {import("./cluster.js").ClientOptions} options
+   * @param {(dispatch: Dispatch, result: Result) => Result} record Sees and returns each result.
+   */
+  constructor(options, record) {
+    this.#record = record;
     if (![undefined, true, false].includes(options.grouping)) throw new TypeError("grouping must be true or false");
     const local = options[LOCAL];
     this.#options = options;
@@ -39,37 +65,64 @@ export class Exchanges {
     this.#groups = new Groups(this.#send, (text) => parse(text, options), Boolean(local));
   }
 
+  /** @returns {Promise<Result>} */
+  send(/** @type {Dispatch} */ dispatch) {
+    const { url, call } = dispatch;
+    const mayGroup = this.mayGroup(call) && this.#groups.isSupported(url);
+    // Retries go alone, so that whatever has failed a group cannot fail them too.
+    call.mayGroup = false;
+    if (!mayGroup || this.#local?.closedError()) return this.#sendAlone(dispatch, dispatch.limitMs);
+    return this.#groups.add(dispatch).then(
+      (reply) => (reply ? this.#finish(dispatch, reply) : this.#sendUngrouped(dispatch)),
+      (cause) => this.#fail(dispatch, cause),
+    );
+  }
+
   /**
-   * Returns `{headers, json}` or `{headers, stream}`, or else `{error, retry, inDoubt}`. The replica
-   * may delay its response for `seconds`.
-   * @param {string} url
-   * @param {Call} call
-   * @param {number} limitMs
-   * @param {number} seconds
-   * @param {AbortSignal | undefined} signal
-   * @returns {Promise<any>}
+   * Sends a write in the group of the earlier writes on its keys, or returns undefined if it must
+   * wait for them. The promise resolves to undefined if the write was not applied.
+   * @param {object} group
+   * @param {Dispatch} dispatch
+   * @returns {Promise<Result | undefined> | undefined}
    */
-  async send(url, call, limitMs, seconds, signal) {
+  follow(group, dispatch) {
+    return this.#groups.follow(group, dispatch)?.then(
+      (reply) => reply && this.#finish(dispatch, reply),
+      (cause) => this.#fail(dispatch, cause),
+    );
+  }
+
+  mayGroup(/** @type {Call} */ call) {
+    return Boolean(call.mayGroup) && isGroupable(call) && this.#isGrouping();
+  }
+
+  #finish(/** @type {Dispatch} */ dispatch, /** @type {Reply} */ reply) {
+    return this.#record(dispatch, this.#classify(dispatch.url, dispatch.call, reply));
+  }
+
+  /** @returns {Result} */
+  #fail(/** @type {Dispatch} */ dispatch, /** @type {unknown} */ cause) {
+    const { url, signal } = dispatch;
+    if (isControlFlow(cause)) throw cause;
+    if (signal?.aborted) return { error: aborted(signal), retry: false, inDoubt: true };
+    return this.#record(dispatch, noResponse(url, cause));
+  }
+
+  #sendUngrouped(/** @type {Dispatch} */ dispatch) {
+    return this.#groups.track(this.#sendAlone(dispatch, dispatch.limitMs - (timing.now() - dispatch.began)));
+  }
+
+  /** @returns {Promise<Result>} */
+  async #sendAlone(/** @type {Dispatch} */ dispatch, /** @type {number} */ leftMs) {
     const closed = this.#local?.closedError();
     if (closed) return { error: closed, retry: false, inDoubt: false };
     const cancellation = new Cancellation();
-    const mayGroup = call.mayGroup && isGroupable(call) && this.#isGrouping();
-    // Retries go alone, so that whatever has failed a group cannot fail them too.
-    call.mayGroup = false;
-    if (!mayGroup) this.#groups.keepOrder(call);
-    const deadline = new Deadline(limitMs, signal);
+    const deadline = new Deadline(Math.max(1, leftMs), dispatch.signal);
     try {
-      if (!mayGroup) return await deadline.race(this.#sendAlone(url, call, seconds, cancellation));
-      let alone;
-      const sendAlone = () => (alone ??= this.#groups.track(this.#sendAlone(url, call, seconds, cancellation)));
-      const reply = await deadline.wait((resolve, reject) => {
-        this.#groups.add({ url, call, seconds, cancellation, sendAlone, resolve, reject });
-      });
-      return reply ? this.#classify(url, call, reply) : await deadline.race(sendAlone());
+      return this.#record(dispatch, await deadline.race(this.#exchange(dispatch, cancellation)));
     } catch (cause) {
       cancellation.cancel();
-      if (isControlFlow(cause)) throw cause;
-      return signal?.aborted ? { error: aborted(signal), retry: false, inDoubt: true } : noResponse(url, cause);
+      return this.#fail(dispatch, cause);
     } finally {
       deadline.clear();
     }
@@ -81,25 +134,20 @@ export class Exchanges {
     return (grouping ?? groupsByDefault()) && !isEdgeRuntime();
   }
 
-  /**
-   * @param {string} url
-   * @param {Call} call
-   * @param {number} seconds
-   * @param {Cancellation} cancellation
-   */
-  #sendAlone(url, call, seconds, cancellation) {
-    const { method, headers, body, stream } = call;
+  #exchange(/** @type {Dispatch} */ { url, call, seconds }, /** @type {Cancellation} */ cancellation) {
+    const { method, headers, body, stream, lane } = call;
     headers.set("prefer", allPreferences(call, seconds));
-    /** @type {(request: import("./http.js").Request, as: Call) => Promise<any>} */
+    /** @type {(request: import("./http.js").Request, as: Call) => Promise<Result>} */
     const exchange = async (request, as) => {
       cancellation.check();
       return this.#classify(url, as, await this.#send(url, request, cancellation));
     };
     const get = (/** @type {string} */ path) =>
       exchange({ method: "GET", path, headers }, { method: "GET", path, headers });
-    return sendNamed(call.path, (path) => exchange({ method, path, headers, body, stream }, call), get);
+    return sendNamed(call.path, (path) => exchange({ method, path, headers, body, stream, lane }, call), get);
   }
 
+  /** @returns {Result} */
   #classify(/** @type {string} */ url, /** @type {Call} */ call, /** @type {Reply} */ reply) {
     const { status, headers, text = "" } = reply;
     if (reply.stream) return { headers, stream: reply.stream };
@@ -119,7 +167,7 @@ export class Exchanges {
       const json = !isOk || status === 204 ? undefined : (reply.json ?? parse(text, this.#options));
       return { headers, json, bytes: text.length };
     } catch {
-      return { error: errorOf(url, status, text), retry: false, inDoubt: true };
+      return { error: errorOf(url, status, text), retry: true, inDoubt: true };
     }
   }
 }

@@ -1,7 +1,9 @@
 // Maps the session objects of express-session, with their cookies, to stored sessions.
 
 import { TTL_MAX_MS, ttlSeconds } from "./bounds.js";
+import { READ } from "./claims.js";
 import { ignoreBusy } from "./held-hits.js";
+import { RENEWAL_GAP_MS } from "./recent-renewals.js";
 import { StoredSessions } from "./stored-sessions.js";
 import { timing } from "./time.js";
 
@@ -21,8 +23,6 @@ import { timing } from "./time.js";
 const NO_ITEMS = "{}";
 /** express-session derives `originalMaxAge` from two clock readings, so it drifts slightly. */
 const MAX_AGE_DRIFT_MS = 1000;
-/** A session that was saved this recently needs no renewal. */
-const RENEWAL_GAP_MS = 1000;
 
 export class ExpressSessions {
   #stored;
@@ -30,8 +30,8 @@ export class ExpressSessions {
   #snapshots = new WeakMap();
   /** @type {WeakMap<object, string>} The items that a session object failed to save. */
   #rejected = new WeakMap();
-  /** @type {Map<string, Promise<unknown>>} The last unfinished write of each session. */
-  #pending = new Map();
+  /** @type {WeakSet<object>} The session objects whose snapshot a queued save may still replace. */
+  #saved = new WeakSet();
 
   /**
    * @param {import("../index.js").Dayfly} db
@@ -68,9 +68,8 @@ export class ExpressSessions {
     return this.#rejected.has(session) && this.#rejected.get(session) === itemsOf(session);
   }
 
-  async get(/** @type {string} */ id) {
-    await this.#pending.get(id);
-    return this.#load(id);
+  get(/** @type {string} */ id) {
+    return this.#stored.inOrder(id, READ, () => this.#load(id));
   }
 
   async #load(/** @type {string} */ id) {
@@ -81,43 +80,62 @@ export class ExpressSessions {
   async set(/** @type {string} */ id, /** @type {SessionData} */ session) {
     const [text, expiresIn, current] = [JSON.stringify(session), this.#seconds(session), snapshotOf(id, session)];
     if (expiresIn <= 0) return this.destroy(id);
-    await this.#inOrder(id, async () => {
-      const earlier = this.#snapshotFor(id, session);
-      // With `resave`, unchanged items must not replace a newer change that this replica lacks.
-      if (earlier?.items === current.items && !earlier.isUnsaved) return this.#renew(id, session);
-      // Any local copy will do, because a logout that it lacks wins over this save.
-      const isValid = earlier ? undefined : await this.#stored.localValidity(id);
-      if (isValid === false) return;
-      const isFirst = earlier ? earlier.isUnsaved : !isValid;
-      const isLogin = earlier?.isLogin ?? isFirst;
-      // Nothing is lost with an empty session, so `saveUninitialized` fails no page in an outage.
-      await this.#stored.save(id, { text, expiresIn, isFirst, isLogin: isLogin && current.items !== NO_ITEMS });
-      this.#snapshots.set(session, { ...current, isLogin, savedAt: timing.now() });
-    }).then(
-      () => this.#rejected.delete(session),
-      (error) => (this.#rejected.set(session, current.items), Promise.reject(error)),
-    );
-  }
-
-  async touch(/** @type {string} */ id, /** @type {SessionData} */ session) {
-    await this.#pending.get(id);
-    return this.#seconds(session) <= 0 ? this.destroy(id) : this.#renew(id, session);
-  }
-
-  async #renew(/** @type {string} */ id, /** @type {SessionData} */ session) {
-    const [earlier, expiresIn] = [this.#snapshotFor(id, session), this.#seconds(session)];
-    if (earlier && hasNewCookie(earlier, snapshotOf(id, session))) {
-      // Later renewals need the new cookie. Load the items again, since they may have changed.
-      const latest = await this.#load(id);
-      const text = JSON.stringify({ ...latest, cookie: session.cookie });
-      if (latest) await this.#stored.save(id, { text, expiresIn }).catch(ignoreBusy);
-    } else if (timing.now() - (earlier?.savedAt ?? -Infinity) > RENEWAL_GAP_MS) {
-      await this.#stored.renew(id, expiresIn);
+    const isResave = isUnchanged(this.#snapshotFor(id, session), current) && !this.#saved.has(session);
+    try {
+      if (isResave) await this.touch(id, session);
+      else {
+        this.#saved.add(session);
+        await this.#stored.inOrder(id, undefined, () => this.#save(session, current, { text, expiresIn }));
+      }
+      this.#rejected.delete(session);
+    } catch (error) {
+      this.#rejected.set(session, current.items);
+      throw error;
     }
   }
 
+  /**
+   * @param {SessionData} session
+   * @param {Snapshot} current
+   * @param {{text: string, expiresIn: number}} content
+   */
+  async #save(session, current, { text, expiresIn }) {
+    const { id } = current;
+    const earlier = this.#snapshotFor(id, session);
+    // With `resave`, unchanged items must not replace a newer change that this replica lacks.
+    if (earlier && isUnchanged(earlier, current)) {
+      if (hasNewCookie(earlier, current)) await this.#saveCookie(id, session);
+      else if (needsRenewal(earlier)) await this.#stored.renew(id, expiresIn);
+      return;
+    }
+    // Any local copy will do, because a logout that it lacks wins over this save.
+    const isValid = earlier ? undefined : await this.#stored.localValidity(id);
+    if (isValid === false) return;
+    const isFirst = earlier ? earlier.isUnsaved : !isValid;
+    const isLogin = earlier?.isLogin ?? isFirst;
+    // Nothing is lost with an empty session, so `saveUninitialized` fails no page in an outage.
+    await this.#stored.save(id, { text, expiresIn, isFirst, isLogin: isLogin && current.items !== NO_ITEMS });
+    this.#snapshots.set(session, { ...current, isLogin, savedAt: timing.now() });
+  }
+
+  async touch(/** @type {string} */ id, /** @type {SessionData} */ session) {
+    const [earlier, expiresIn] = [this.#snapshotFor(id, session), this.#seconds(session)];
+    if (expiresIn <= 0) return this.destroy(id);
+    if (earlier && hasNewCookie(earlier, snapshotOf(id, session))) {
+      return this.#stored.inOrder(id, undefined, () => this.#saveCookie(id, session));
+    }
+    if (needsRenewal(earlier)) await this.#stored.touch(id, expiresIn);
+  }
+
+  /** Later renewals need the new cookie. This loads the items again, since they may have changed. */
+  async #saveCookie(/** @type {string} */ id, /** @type {SessionData} */ session) {
+    const latest = await this.#load(id);
+    const text = JSON.stringify({ ...latest, cookie: session.cookie });
+    if (latest) await this.#stored.save(id, { text, expiresIn: this.#seconds(session) }).catch(ignoreBusy);
+  }
+
   destroy(/** @type {string} */ id, isLogin = false) {
-    return this.#inOrder(id, () => this.#stored.destroy(id, isLogin));
+    return this.#stored.inOrder(id, undefined, () => this.#stored.destroy(id, isLogin));
   }
 
   async all() {
@@ -131,16 +149,6 @@ export class ExpressSessions {
 
   async clear() {
     for (const id of await this.#stored.validIds()) await this.destroy(id);
-  }
-
-  /** Runs a write after the earlier ones of its session. Later loads wait for it, too. */
-  #inOrder(/** @type {string} */ id, /** @type {() => Promise<void>} */ write) {
-    const result = this.#pending.get(id)?.then(write) ?? write();
-    const forget = () => this.#pending.get(id) === settled && this.#pending.delete(id);
-    /** @type {Promise<unknown>} */
-    const settled = result.then(forget, forget);
-    this.#pending.set(id, settled);
-    return result;
   }
 
   #snapshotFor(/** @type {string} */ id, /** @type {SessionData} */ session) {
@@ -165,6 +173,14 @@ function snapshotOf(/** @type {string} */ id, /** @type {SessionData} */ session
 
 function itemsOf(/** @type {SessionData} */ session) {
   return JSON.stringify({ ...session, cookie: undefined });
+}
+
+function isUnchanged(/** @type {Snapshot | undefined} */ earlier, /** @type {Snapshot} */ current) {
+  return earlier?.items === current.items && !earlier.isUnsaved;
+}
+
+function needsRenewal(/** @type {Snapshot | undefined} */ snapshot) {
+  return timing.now() - (snapshot?.savedAt ?? -Infinity) > RENEWAL_GAP_MS;
 }
 
 function hasNewCookie(/** @type {Snapshot} */ earlier, /** @type {Snapshot} */ current) {

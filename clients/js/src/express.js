@@ -1,11 +1,12 @@
 // Stores for express-session and express-rate-limit. They are documented in express.d.ts.
 
 import { keyFor } from "./bounds.js";
+import { asStep, COUNT, READ } from "./claims.js";
 import { checkOptions, checkStore } from "./error.js";
 import { clearCookieAtLogout, saveBeforeResponse } from "./express-responses.js";
 import { ExpressSessions } from "./express-sessions.js";
 import { HoldingWindow } from "./held-hits.js";
-import { bestEffort, urgent } from "./urgent.js";
+import { bestEffort, urgent } from "./policy.js";
 import { FixedWindow, total } from "./windows.js";
 
 /**
@@ -75,7 +76,7 @@ export function sessionStore(expressSession, db, options = {}) {
 export function rateLimitStore(db, options = {}) {
   checkOptions(options, ["prefix", "deadlineMs"]);
   const { prefix = "rate-limit/", deadlineMs } = options;
-  const [read, write] = [urgent({ deadlineMs }), bestEffort({ deadlineMs })];
+  const [read, write] = [asStep(urgent({ deadlineMs })), asStep(bestEffort({ deadlineMs }))];
   checkStore(db, prefix);
   let windowMs = 0;
   const windowOf = (/** @type {string} */ id) => {
@@ -90,15 +91,21 @@ export function rateLimitStore(db, options = {}) {
       windowMs = settings.windowMs;
     },
     async get(id) {
-      const slots = await windowOf(id).read(read);
+      const window = windowOf(id);
+      const slots = await window.inOrder(READ, read, (step) => window.read(step));
       return slots.length > 0 ? toHits(slots) : undefined;
     },
     async increment(id) {
-      return toHits((await windowOf(id).add(1, write)).slots);
+      const window = windowOf(id);
+      return toHits((await window.inOrder(COUNT, write, (step) => window.add(1, step))).slots);
     },
     async decrement(id) {
-      const [slot] = await windowOf(id).read(read);
-      if (slot) await windowOf(id).refund(1, slot.endsAt, write);
+      const window = windowOf(id);
+      // It must see the earlier hits, but need not wait for other refunds.
+      await window.inOrder("refund", read, async (step, queuedMs) => {
+        const [slot] = await window.read(step);
+        if (slot) await window.refund(1, slot.endsAt, asStep(write, queuedMs));
+      });
     },
     async resetKey(id) {
       await new HoldingWindow(db, new FixedWindow(db, keyFor(prefix, id), windowMs)).delete(write);

@@ -6,7 +6,7 @@ import { DayflyError, isControlFlow } from "./error.js";
 import { FLAG_TYPES } from "./flag-rules.js";
 import { stringify } from "./json.js";
 import { sleep } from "./time.js";
-import { URGENT_DEADLINE_MS, urgent } from "./urgent.js";
+import { URGENT_DEADLINE_MS, urgent } from "./policy.js";
 
 /** The pause between listings while a watch is rejected or cannot cover all flags. */
 const POLL_MS = 5000;

@@ -1,11 +1,18 @@
 // A handle refers to one key and exposes the operations of its type. It holds no data.
 
 import { bindMethods } from "./bind.js";
+import { asStep, modeOf, READ } from "./claims.js";
 import { checkOptions, DayflyError } from "./error.js";
 import { stringify } from "./json.js";
 import { readRest, readWhole } from "./pages.js";
+import { QUEUED_MS } from "./policy.js";
 import { CALL_OPTIONS, query, READ_OPTIONS, segment, WRITE_OPTIONS } from "./transport.js";
 import { watch, WATCH_OPTIONS } from "./watch.js";
+
+/**
+ * @typedef {import("./policy.js").Options} Options
+ * @typedef {Record<string, any>} Wire An operation in the format of the HTTP API.
+ */
 
 /** The causal context of a read that observed nothing. Used for 404 responses, which carry none. */
 const NOTHING_OBSERVED = "01-01-";
@@ -30,7 +37,7 @@ class Handle {
   }
 
   async get(options) {
-    const local = options === undefined ? this.#transport.readLocally(this.#path) : undefined;
+    const local = options === undefined ? this.#transport.readLocally(this.#path, this.key) : undefined;
     return this.#value((local ?? (await this._ask({}, options))).json);
   }
 
@@ -51,21 +58,27 @@ class Handle {
 
   async delete(options = {}) {
     checkOptions(options, WRITE_OPTIONS);
-    await this.#transport.send({ method: "DELETE", path: this.#path, write: true }, options);
+    await this.#transport.send(
+      { method: "DELETE", path: this.#path, write: true, claims: [{ key: this.key }] },
+      options,
+    );
   }
 
   expire(options) {
     return this._expire(true, options);
   }
 
-  async ttls(options) {
-    const ttls = [];
-    for (let after = ""; after !== undefined;) {
-      const { json } = await this._ask({ ttls: true, after }, options);
-      for (const { expires_at: expiresAt, ...item } of json?.ttls ?? []) ttls.push({ ...item, expiresAt });
-      after = json?.next ?? undefined;
-    }
-    return ttls;
+  async ttls(options = {}) {
+    checkOptions(options, READ_OPTIONS);
+    return this.#asOneRead(options, async (step) => {
+      const ttls = [];
+      for (let after = ""; after !== undefined;) {
+        const { json } = await this._ask({ ttls: true, after }, step);
+        for (const { expires_at: expiresAt, ...item } of json?.ttls ?? []) ttls.push({ ...item, expiresAt });
+        after = json?.next ?? undefined;
+      }
+      return ttls;
+    });
   }
 
   /** `target` is true for the whole key, or an array of elements or field names. */
@@ -87,7 +100,20 @@ class Handle {
 
   _ask(parameters, options = {}) {
     checkOptions(options, "until" in parameters ? CALL_OPTIONS : READ_OPTIONS);
-    return readWhole(this.#transport, this.#path, parameters, options);
+    const read = (/** @type {Options} */ step) => readWhole(this.#transport, this.#path, parameters, step);
+    return "until" in parameters ? read(options) : this.#asOneRead(options, read);
+  }
+
+  /**
+   * Keeps later writes from changing the key between the pages of a read.
+   * @template T
+   * @param {Options} options
+   * @param {(options: Options) => Promise<T>} read
+   */
+  #asOneRead(options, read) {
+    if (options[QUEUED_MS] !== undefined) return read(options);
+    const claims = [{ key: this.key, mode: READ }];
+    return this.#transport.inOrder(claims, options, (queuedMs) => read(asStep(options, queuedMs)));
   }
 
   /** Sends an operation, and returns the response. */
@@ -102,18 +128,25 @@ class Handle {
   /** Sends an operation in the format of the HTTP API, with options that have been checked. */
   _send(body, options) {
     const prefer = options.minimal && "return=minimal";
-    return this.#transport.send({ method: "POST", path: this.#path, body, write: true, prefer }, options);
+    const claims = [{ key: this.key, mode: modeOf(this.type, body) }];
+    const readRest = (/** @type {any} */ json) => this.#readRest(json, options);
+    return this.#transport.send(
+      { method: "POST", path: this.#path, body, write: true, prefer, claims, readRest },
+      options,
+    );
   }
 
-  async _write(operation, argument, options = {}) {
-    const { json } = await this._post(operation, argument, options);
+  async #readRest(/** @type {any} */ json, /** @type {Options} */ { signal, deadlineMs }) {
     try {
-      const { signal, deadlineMs } = options;
-      if (json?.next) await readRest(this.#transport, this.#path, json, {}, { signal, deadlineMs, fresh: false });
+      await readRest(this.#transport, this.#path, json, {}, { signal, deadlineMs, fresh: false });
     } catch (cause) {
       const message = `the write was applied, but reading the new value failed: ${cause}`;
       throw Object.assign(new DayflyError("value_unread", message, { cause }), { outcome: "unknown" });
     }
+  }
+
+  async _write(operation, argument, options = {}) {
+    const { json } = await this._post(operation, argument, options);
     return options.minimal ? undefined : this.#value(json);
   }
 

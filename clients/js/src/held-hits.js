@@ -1,7 +1,8 @@
 // Keeps limits working at a replica that rejects writes with `busy`, late in a long broker outage.
 // The Python client does the same, in `_held_hits.py`.
 
-import { forRead } from "./urgent.js";
+import { asStep, inOrder } from "./claims.js";
+import { forRead } from "./policy.js";
 
 /**
  * @typedef {import("./windows.js").Slot} Slot
@@ -18,16 +19,32 @@ const heldByClient = new WeakMap();
 
 /** A window that counts rejected hits in this process, and sends them with the key's next hit. */
 export class HoldingWindow {
+  #db;
   #all;
-  #name;
   #window;
 
   constructor(/** @type {object} */ db, /** @type {Window} */ window) {
     if (!heldByClient.has(db)) heldByClient.set(db, new Map());
     this.#all = /** @type {Map<any, Held>} */ (heldByClient.get(db));
-    this.#name = `${window.handle.type}/${window.handle.key}`;
+    this.#db = db;
     this.#window = window;
     this.key = window.handle.key;
+  }
+
+  get #name() {
+    return `${this.#window.handle.type}/${this.key}`;
+  }
+
+  /**
+   * Runs a task that uses this window as one call on its key. Its calls need the options it is given.
+   * @template T
+   * @param {string | undefined} mode
+   * @param {import("./policy.js").Options} options
+   * @param {(options: import("./policy.js").Options, queuedMs: number) => Promise<T>} task
+   */
+  inOrder(mode, options, task) {
+    const claims = [{ key: this.key, mode }];
+    return inOrder(this.#db, claims, options, (queuedMs) => task(asStep(options, queuedMs), queuedMs));
   }
 
   async read(/** @type {import("../index.js").CallOptions} */ options) {
@@ -59,9 +76,11 @@ export class HoldingWindow {
     else await this.#window.refund(cost, endsAt, options).catch(ignoreBusy);
   }
 
-  async delete(/** @type {WriteOptions} */ options) {
-    this.#all.delete(this.#name);
-    await this.#window.handle.delete(options);
+  delete(/** @type {WriteOptions} */ options) {
+    return this.inOrder(undefined, options, (step) => {
+      this.#all.delete(this.#name);
+      return this.#window.handle.delete(step);
+    });
   }
 
   /** @returns {Held | undefined} */

@@ -1,20 +1,23 @@
 // Sends one HTTP request. In Node it uses `node:http`, which costs a fraction of `fetch`.
 
+import { Connections } from "./connections.js";
 import { decodeBody } from "./content-encoding.js";
-import { acceptsCacheOption, builtinModule, isFetchUnconfigured } from "./platform.js";
+import { acceptsCacheOption, isFetchUnconfigured } from "./platform.js";
 
 /**
- * @typedef {{method: string, path: string, headers: Map<string, string>, body?: string, stream?: boolean}} Request
+ * @typedef {object} Request
+ * @property {string} method
+ * @property {string} path
+ * @property {Map<string, string>} headers
+ * @property {string} [body]
+ * @property {boolean} [stream]
+ * @property {import("./connections.js").Lane} [lane]
+ *
  * @typedef {{get(name: string): string | null, has(name: string): boolean}} ReplyHeaders
  * @typedef {{status: number, headers: ReplyHeaders, text?: string, json?: any, stream?: any}} Reply
  * It has one of `text`, `json` and `stream`, or none without a body.
  * @typedef {(url: string, request: Request, cancellation: Cancellation) => Promise<Reply>} Send
  */
-
-/** Idle connections close before those of a server with Node's default of 5 s. */
-const IDLE_MS = 4000;
-/** @type {Map<string, {http: any, agent: object}>} By protocol. */
-const clients = new Map();
 
 /** Ends a request that nothing waits for. It is far cheaper than an `AbortController`. */
 export class Cancellation {
@@ -39,8 +42,8 @@ export class Cancellation {
  * @param {typeof globalThis.fetch | undefined} ownFetch
  */
 export function sendHttp(url, request, cancellation, ownFetch) {
-  const client = ownFetch || request.stream || !isFetchUnconfigured() ? undefined : nodeClient(url);
-  if (client) return sendWithNode(client, url, request, cancellation);
+  const connections = ownFetch || request.stream || !isFetchUnconfigured() ? undefined : Connections.to(url);
+  if (connections) return sendWithNode(connections, request, cancellation);
   return sendWithFetch(ownFetch ?? globalThis.fetch, url, request, cancellation);
 }
 
@@ -65,41 +68,38 @@ async function sendWithFetch(fetch, url, { method, path, headers, body, stream }
   return isStream ? { ...head, stream: response.body } : { ...head, text: await response.text() };
 }
 
-function nodeClient(/** @type {string} */ url) {
-  const protocol = url.startsWith("https:") ? "https" : "http";
-  if (!clients.has(protocol)) {
-    const http = builtinModule(protocol);
-    clients.set(protocol, http && { http, agent: new http.Agent({ keepAlive: true, timeout: IDLE_MS }) });
-  }
-  return clients.get(protocol);
-}
-
-/** @type {(client: {http: any, agent: object}, ...rest: Parameters<Send>) => Promise<Reply>} */
-function sendWithNode({ http, agent }, url, { method, path, headers, body }, cancellation) {
+/** @type {(connections: Connections, request: Request, cancellation: Cancellation) => Promise<Reply>} */
+function sendWithNode(connections, { method, path, headers, body, lane = "read" }, cancellation) {
   return new Promise((resolve, reject) => {
     const fail = (/** @type {Error} */ cause) => reject(new TypeError("the request failed", { cause }));
-    const parsed = new URL(url);
+    const { http, url } = connections;
     // With a string as the body, Node would encode the headers as UTF-8 too, and not as Latin-1.
     const bytes = body === undefined ? undefined : globalThis["Buffer"].from(body);
     const options = {
-      host: parsed.hostname.replace(/^\[|\]$/g, ""),
-      port: parsed.port,
-      path: parsed.pathname === "/" ? path : parsed.pathname + path,
+      host: url.hostname.replace(/^\[|\]$/g, ""),
+      port: url.port,
+      path: url.pathname === "/" ? path : url.pathname + path,
       method,
-      headers: requestHeaders(parsed, headers, bytes),
-      agent,
+      headers: requestHeaders(url, headers, bytes),
+      agent: connections.agent(lane),
     };
-    const request = http.request(options, (response) => {
+    const request = http.request(options, (/** @type {any} */ response) => {
+      const { socket } = response;
       /** @type {Uint8Array[]} */
       const chunks = [];
       response.on("data", (/** @type {Uint8Array} */ chunk) => chunks.push(chunk)).on("error", fail);
       response.on("end", () => {
+        connections.release(socket);
         const head = { status: response.statusCode, headers: new NodeHeaders(response) };
         decodeBody(chunks, head.headers.get("content-encoding")).then((text) => resolve({ ...head, text }), fail);
       });
     });
     cancellation.onCancel = () => request.destroy();
-    request.on("error", fail).end(bytes);
+    request.on("error", (/** @type {Error} */ cause) => {
+      if (request.reusedSocket) connections.closeIdle();
+      fail(cause);
+    });
+    request.end(bytes);
   });
 }
 

@@ -2,20 +2,24 @@
 
 import { keyFor, ttlSeconds } from "./bounds.js";
 import { byteLength, inBatches, pack, unpack } from "./cache-entries.js";
+import { asStep, distinct, inOrder, READ } from "./claims.js";
 import { checkOptions, checkStore } from "./error.js";
 import { Eviction, KEYV_PREFIX, SMALL_BYTES_MAX } from "./eviction.js";
 import { checkFresh } from "./fresh.js";
-import { PendingWrites } from "./pending-writes.js";
-import { bestEffort, urgent } from "./urgent.js";
+import { isEdgeRuntime } from "./platform.js";
+import { bestEffort, urgent } from "./policy.js";
 
 /**
  * @typedef {import("./cache-entries.js").Stored} Stored
  * @typedef {import("../index.js").BatchChange} BatchChange
  * @typedef {{key: string, value: unknown, ttl?: number}} KeyvEntry
+ * @typedef {{entry: KeyvEntry, errors?: Promise<Map<string, Error>>}} QueuedSet
  */
 
 /** This many values of the maximum size fit in one response. */
 const KEYS_PER_REQUEST = 32;
+/** A text of this length fits in a value, however it is escaped. */
+const SHORT_TEXT_MAX = 10_000;
 
 const deletion = (/** @type {string} */ key) => /** @type {const} */ ({ type: "lwwregister", key, delete: true });
 
@@ -24,6 +28,10 @@ function isSmall(/** @type {BatchChange} */ operation) {
   return (
     Reflect.get(operation, "expiresIn") !== null && byteLength(Reflect.get(operation, "set") ?? 0) <= SMALL_BYTES_MAX
   );
+}
+
+function isShortText(/** @type {unknown} */ value) {
+  return typeof value === "string" && value.length <= SHORT_TEXT_MAX;
 }
 
 /** Keyv 5 sets the property `namespace`. Keyv 6 puts its namespace into the keys instead. */
@@ -35,7 +43,8 @@ export class KeyvDayfly {
   #read;
   #write;
   #eviction;
-  #pending = new PendingWrites();
+  /** @type {Map<string, QueuedSet>} The sets that have not begun, and are the last call on their key. */
+  #queuedSets = new Map();
   #hasWarnedOfSize = false;
 
   /**
@@ -63,15 +72,14 @@ export class KeyvDayfly {
   }
 
   async get(/** @type {string} */ key) {
-    return this.#unpack(key, await this.#register(key).get(this.#read));
+    const register = this.#register(key);
+    const stored = await this.#inOrder([register.key], READ, (queuedMs) => register.get(asStep(this.#read, queuedMs)));
+    return this.#unpack(key, stored);
   }
 
   async getMany(/** @type {string[]} */ keys) {
-    const found = [];
-    for (let at = 0; at < keys.length; at += KEYS_PER_REQUEST) {
-      const registers = keys.slice(at, at + KEYS_PER_REQUEST).map((key) => this.#register(key));
-      found.push(...(await this.#db.read(registers, this.#read)).values);
-    }
+    const names = keys.map((key) => this.#name(key));
+    const found = await this.#inOrder(names, READ, (queuedMs) => this.#readAll(names, queuedMs));
     return Promise.all(found.map((stored, at) => this.#unpack(keys[at], stored)));
   }
 
@@ -84,13 +92,17 @@ export class KeyvDayfly {
   }
 
   async set(/** @type {string} */ key, /** @type {unknown} */ value, /** @type {number | undefined} */ ttlMs) {
-    const [error] = await this.#setAll([{ key, value, ttl: ttlMs }]);
+    const name = this.#name(key);
+    const error = (await this.#setOne(name, { key, value, ttl: ttlMs })).get(name);
     if (error) throw error;
     return true;
   }
 
   async setMany(/** @type {KeyvEntry[]} */ entries) {
-    return (await this.#setAll(entries)).map((error) => !error);
+    const names = entries.map(({ key }) => this.#name(key));
+    const byName = new Map(entries.map((entry, at) => [names[at], entry]));
+    const errors = await this.#inOrder(names, undefined, (queuedMs) => this.#store(byName, queuedMs));
+    return names.map((name) => !errors.has(name));
   }
 
   async delete(/** @type {string} */ key) {
@@ -105,7 +117,11 @@ export class KeyvDayfly {
   }
 
   async clear() {
-    this.#pending.clear();
+    this.#queuedSets.clear();
+    await inOrder(this.#db, [{ key: this.#scope() }], this.#write, () => this.#clear());
+  }
+
+  async #clear() {
     const filter = /** @type {const} */ ({ prefix: this.#scope(), type: "lwwregister", limit: KEYS_PER_REQUEST });
     let after;
     do {
@@ -123,15 +139,50 @@ export class KeyvDayfly {
     }
   }
 
-  /** Returns the error of each entry that is too large or has no room. Any other error rejects. */
-  async #setAll(/** @type {KeyvEntry[]} */ entries) {
-    const names = entries.map(({ key }) => this.#name(key));
-    const byName = new Map(entries.map((entry, at) => [names[at], entry]));
-    const errors = await this.#pending.run(names, (isLatest) => this.#store(byName, isLatest));
-    return names.map((name) => errors.get(name));
+  /**
+   * Runs a task as one call on its entries. Only `clear` conflicts with its claim on the scope.
+   * @template T
+   * @param {string[]} names
+   * @param {string | undefined} mode
+   * @param {(queuedMs: number) => Promise<T>} task
+   */
+  #inOrder(names, mode, task) {
+    for (const name of names) this.#queuedSets.delete(name);
+    const claims = distinct([{ key: this.#scope(), mode: "entry" }, ...names.map((key) => ({ key, mode }))]);
+    return inOrder(this.#db, claims, this.#write, task);
   }
 
-  async #store(/** @type {Map<string, KeyvEntry>} */ entries, /** @type {(name: string) => boolean} */ isLatest) {
+  /** Replaces the value of a queued set if possible, so that a stampede on a key takes two writes. */
+  #setOne(/** @type {string} */ name, /** @type {KeyvEntry} */ entry) {
+    const earlier = this.#queuedSets.get(name);
+    if (earlier?.errors && isShortText(earlier.entry.value) && isShortText(entry.value) && !isEdgeRuntime()) {
+      earlier.entry = entry;
+      return earlier.errors;
+    }
+    /** @type {QueuedSet} */
+    const set = { entry };
+    const forget = () => this.#queuedSets.get(name) === set && this.#queuedSets.delete(name);
+    let hasBegun = false;
+    set.errors = this.#inOrder([name], undefined, (queuedMs) => {
+      hasBegun = true;
+      forget();
+      return this.#store(new Map([[name, set.entry]]), queuedMs);
+    }).finally(forget);
+    if (!hasBegun) this.#queuedSets.set(name, set);
+    return set.errors;
+  }
+
+  async #readAll(/** @type {string[]} */ names, /** @type {number} */ queuedMs) {
+    const found = [];
+    for (let at = 0; at < names.length; at += KEYS_PER_REQUEST) {
+      const registers = names.slice(at, at + KEYS_PER_REQUEST).map((name) => this.#db.lwwregister(name));
+      found.push(...(await this.#db.read(registers, asStep(this.#read, queuedMs))).values);
+    }
+    return /** @type {(Stored | null | undefined)[]} */ (found);
+  }
+
+  /** Returns the error of each entry that is too large or has no room. Any other error rejects. */
+  async #store(/** @type {Map<string, KeyvEntry>} */ entries, /** @type {number} */ queuedMs) {
     /** @type {Map<string, Error>} */
     const errors = new Map();
     const fail = (/** @type {string[]} */ names, /** @type {any} */ error) => {
@@ -145,8 +196,7 @@ export class KeyvDayfly {
     for (const areSmall of [true, false]) {
       for (const batch of inBatches(operations.filter((it) => isSmall(it) === areSmall))) {
         const names = batch.map(({ key }) => key);
-        const wanted = () => batch.filter(({ key }) => isLatest(key));
-        await this.#eviction.write(wanted, areSmall).catch((error) => fail(names, error));
+        await this.#eviction.write(batch, areSmall, queuedMs).catch((error) => fail(names, error));
       }
     }
     return errors;
@@ -155,10 +205,10 @@ export class KeyvDayfly {
   /** Returns whether each entry existed. */
   #deleteAll(/** @type {string[]} */ keys) {
     const names = keys.map((key) => this.#name(key));
-    return this.#pending.run(names, async () => {
-      const existed = await this.hasMany(keys);
+    return this.#inOrder(names, undefined, async (queuedMs) => {
+      const found = await this.#readAll(names, queuedMs);
       await this.#delete(names);
-      return existed;
+      return found.map((stored) => (stored?.deflated ?? stored?.value) !== undefined);
     });
   }
 
@@ -185,7 +235,7 @@ export class KeyvDayfly {
   }
 
   async #delete(/** @type {string[]} */ names) {
-    for (const batch of inBatches(names.map(deletion))) await this.#db.batch(batch, this.#write);
+    for (const batch of inBatches(names.map(deletion))) await this.#db.batch(batch, asStep(this.#write));
   }
 
   /** @returns {import("../index.js").Register<Stored>} */

@@ -1,10 +1,11 @@
 import { bindMethods } from "./bind.js";
 import { keyFor } from "./bounds.js";
+import { asStep, COUNT, READ } from "./claims.js";
 import { checkOptions } from "./error.js";
 import { FRESH } from "./fresh.js";
 import { HoldingWindow } from "./held-hits.js";
 import { CALL_OPTIONS, READ_OPTIONS } from "./transport.js";
-import { bestEffort, urgent } from "./urgent.js";
+import { bestEffort, urgent } from "./policy.js";
 import { FixedWindow, SlidingWindow, total } from "./windows.js";
 
 /**
@@ -16,7 +17,7 @@ import { FixedWindow, SlidingWindow, total } from "./windows.js";
 
 const WINDOWS = { fixed: FixedWindow, sliding: SlidingWindow };
 const FULL_KEYS_MAX = 10_000;
-const PLAIN_HIT = { cost: 1, read: urgent(), write: bestEffort() };
+const PLAIN_HIT = { cost: 1, read: asStep(urgent()), write: asStep(bestEffort()) };
 
 /** @type {WeakMap<object, Map<any, number>>} The keys that have reached their limit, with the end of their window. */
 const fullKeysByClient = new WeakMap();
@@ -56,6 +57,16 @@ export class Limiter {
   async hit(/** @type {string} */ id, /** @type {HitOptions | undefined} */ options) {
     const { cost, read, write } = this.#prepare(options);
     const window = this.#window(id);
+    return window.inOrder(COUNT, write, (step, queuedMs) => this.#hit(window, cost, asStep(read, queuedMs), step));
+  }
+
+  /**
+   * @param {HoldingWindow} window
+   * @param {number} cost
+   * @param {ReadOptions} read
+   * @param {import("../index.js").WriteOptions} write
+   */
+  async #hit(window, cost, read, write) {
     const { key } = window;
     if (this.#mustReadFirst(key, cost, read)) {
       const before = await window.read(read);
@@ -88,7 +99,8 @@ export class Limiter {
 
   async peek(/** @type {string} */ id, /** @type {HitOptions | undefined} */ options) {
     const { cost, read } = this.#prepare(options);
-    return this.#decide(await this.#window(id).read(read), cost);
+    const window = this.#window(id);
+    return this.#decide(await window.inOrder(READ, read, (step) => window.read(step)), cost);
   }
 
   /** Returns the cost of a hit, and the options of its requests. */

@@ -17,5 +17,7 @@ export const LOCAL = Symbol("local");
  *   Serves the value of a key, from a cache if it is unchanged, or returns undefined.
  * @property {() => number} timeLeftMs The time until a function's deadline, or Infinity.
  * @property {() => Error | undefined} closedError Returns a new error once the replica is closed.
+ * @property {boolean} mayFreeze Whether the process may be frozen once its handler has returned.
+ * @property {() => Promise<void> | undefined} whenUnblocked Set by the client; see `Order`.
  * @property {(isFailure: boolean) => void} onClose Set by the client.
  */

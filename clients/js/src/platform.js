@@ -4,12 +4,31 @@
 const scope = globalThis;
 /** Where the package undici and Node keep the dispatcher of `fetch`. */
 const DISPATCHERS = [1, 2].map((version) => Symbol.for(`undici.globalDispatcher.${version}`));
+/** Set by Lambda, Vercel, Netlify, Cloud Run, Google Cloud Functions, Azure Functions and OpenWhisk. */
+const FUNCTION_VARIABLES = [
+  "AWS_LAMBDA_FUNCTION_NAME",
+  "AWS_LAMBDA_RUNTIME_API",
+  "VERCEL",
+  "NETLIFY",
+  "K_SERVICE",
+  "FUNCTION_TARGET",
+  "FUNCTIONS_WORKER_RUNTIME",
+  "__OW_API_HOST",
+];
 /** @type {WeakMap<object, boolean>} Whether a `fetch` or a dispatcher is Node's default one. */
 const results = new WeakMap();
 
 /** Returns whether I/O belongs to one incoming request, and must not be shared with another. */
 export function isEdgeRuntime() {
   return "WebSocketPair" in scope || "EdgeRuntime" in scope;
+}
+
+/** Returns whether this is a server's process, which is not frozen or ended after a response. */
+export function keepsRunning() {
+  const { versions, env } = scope.process ?? {};
+  // Deno may forbid reading the environment.
+  if (!versions?.node || isEdgeRuntime() || "Deno" in scope) return false;
+  return !FUNCTION_VARIABLES.some((name) => env[name]);
 }
 
 /** With a compatibility date before 2024-11-11, a Cloudflare Worker rejects the option `cache`. */

@@ -6,7 +6,7 @@ import { FRESH_HEADER } from "./fresh.js";
 import { markRetry } from "./keys.js";
 import { probe } from "./loss.js";
 import { sleep, timing } from "./time.js";
-import { SLOW_BROKER_MS } from "./urgent.js";
+import { QUEUED_MS, SLOW_BROKER_MS } from "./policy.js";
 import { Waiver } from "./waiver.js";
 
 /**
@@ -15,10 +15,18 @@ import { Waiver } from "./waiver.js";
  *
  * @typedef {object} Attempt
  * @property {string} url
+ * @property {import("./cluster.js").Call} call
+ * @property {number} began
+ * @property {number} seconds
+ * @property {AbortSignal} [signal]
  * @property {string} after The session token that it carried.
  * @property {number} limitMs
+ * @property {boolean} isCutShort Whether the deadline leaves it less than the timeout.
  * @property {boolean} hasWaited Whether the replica had time to receive the session's writes.
- * @property {any} result See `Exchanges.send`.
+ *
+ * @typedef {import("./exchanges.js").Result} Result
+ * @typedef {import("./exchanges.js").Failure} Failure
+ * @typedef {import("./policy.js").Options} Options
  */
 
 const BACKOFF_FIRST_MS = 100;
@@ -33,14 +41,12 @@ const POLL_SECONDS_MAX = 25;
 const TOKEN_TIMEOUT_MS = 30_000;
 /** Starts the message with which a replica rejects a write that must fail in an outage. */
 const BROKER_AWAY = "the broker cannot be reached";
+/** How often a write is repeated at a replica that has applied it, but could not confirm it. */
+const STAYS_MAX = 2;
 const LOST = "earlier writes of this session appear to be lost, and the session no longer waits for them";
 
 /** Sends a call until it succeeds or its deadline has passed. Sets `call.inDoubt` as it goes. */
-export function sendWithRetries(/** @type {Cluster} */ cluster, /** @type {Call} */ call, options) {
-  return new Retries(cluster, call, options).run();
-}
-
-class Retries {
+export class Retries {
   #cluster;
   #call;
   #options;
@@ -50,7 +56,12 @@ class Retries {
   #functionEnd;
   /** The index of the URL of the next attempt. */
   #index;
+  /** The failed attempts after which the call went on to the next URL, and those after which it stayed. */
   #tries = 0;
+  #stays = 0;
+  #isStaying = false;
+  /** @type {Map<string, DayflyError> | undefined} The latest error of each URL. */
+  #errors;
   /** @type {any} The error to report. */
   #error;
   /** @type {string | undefined} What the last check for lost writes has found. */
@@ -60,7 +71,7 @@ class Retries {
   /** @type {Set<string> | undefined} For a best-effort read, the URLs that have held it in vain. */
   #held;
 
-  constructor(/** @type {Cluster} */ cluster, /** @type {Call} */ call, options) {
+  constructor(/** @type {Cluster} */ cluster, /** @type {Call} */ call, /** @type {Options} */ options) {
     this.#cluster = cluster;
     this.#call = call;
     this.#options = options;
@@ -69,21 +80,27 @@ class Retries {
     const now = timing.now();
     // A watch may continue in a function's next invocation.
     this.#functionEnd = now + (cluster.local && !call.stream && !call.poll ? cluster.local.timeLeftMs() : Infinity);
-    this.#end = Math.min(now + this.#limits.deadlineMs, this.#functionEnd);
+    this.#end = Math.min(now + this.#limits.deadlineMs - (options[QUEUED_MS] ?? 0), this.#functionEnd);
     if (call.headers.get(FRESH_HEADER) === "best-effort") this.#held = new Set();
   }
 
+  /** @returns {Promise<import("./exchanges.js").Success>} */
   async run() {
     for (let isLast = false; ;) {
-      const index = this.#index;
-      const attempt = await this.#attempt();
-      if (!attempt.result.error) return this.#succeed(attempt);
-      this.#noteFailure(attempt);
+      const followed = this.#call.ticket?.isBlocked ? await this.#waitInQueue() : undefined;
+      const authorizing = followed ? undefined : this.#authorize();
+      if (authorizing) await authorizing;
+      const attempt = followed?.attempt ?? this.#prepare();
+      const result = followed?.result ?? (await this.#send(attempt));
+      this.#call.inDoubt ||= this.#call.write && (!result.error || result.inDoubt);
+      if (!result.error) return this.#succeed(attempt, result);
+      this.#noteFailure(attempt, result);
       if (this.#dropUnsupportedOption()) continue;
       if (isLast) throw this.#error;
-      if (await this.#prepareRetry(attempt)) continue;
-      isLast = await this.#extendForSlowBroker(attempt, index);
-      if (!isLast) throw this.#error;
+      const index = this.#index;
+      if (await this.#prepareRetry(attempt, result)) continue;
+      isLast = await this.#extendForSlowBroker(attempt, result, index);
+      if (!isLast) throw result.retry && this.#mayRepeat() ? this.#mostTellingError() : this.#error;
     }
   }
 
@@ -91,34 +108,67 @@ class Retries {
     return this.#end - timing.now();
   }
 
-  #attemptMs() {
-    return Math.max(1, Math.min(this.#limits.timeoutMs, this.#leftMs()));
+  #attemptMs(now = timing.now()) {
+    return Math.max(1, Math.min(this.#limits.timeoutMs, this.#end - now));
   }
 
-  /** @returns {Promise<Attempt>} */
-  async #attempt() {
-    const cluster = this.#cluster;
-    const call = this.#call;
-    const { signal } = this.#options;
-    const isWatch = call.stream || call.until || call.poll;
-    const authorizing = isWatch ? this.#authorizeWatch() : cluster.authorize(call.headers, this.#leftMs(), signal);
+  /**
+   * Waits for the earlier calls on the same keys. A write may instead be sent in their group.
+   * @returns {Promise<{attempt: Attempt, result: Result} | undefined>}
+   */
+  async #waitInQueue() {
+    const [call, cluster] = [this.#call, this.#cluster];
+    const mayFollow = call.write && cluster.exchanges.mayGroup(call);
+    const authorizing = mayFollow ? this.#authorize() : undefined;
     if (authorizing) await authorizing;
-    this.#tries++;
-    const url = cluster.urls[this.#index];
+    while (call.ticket?.isBlocked) {
+      /** @type {{attempt?: Attempt, sending?: Promise<Result | undefined>}} */
+      const following = {};
+      const follow = (/** @type {object} */ group) => {
+        this.#index = cluster.current;
+        following.attempt = this.#prepare();
+        following.sending = cluster.exchanges.follow(group, following.attempt);
+        return following.sending !== undefined;
+      };
+      await call.ticket.wait(this.#leftMs(), this.#options.signal, mayFollow ? follow : undefined);
+      const [attempt, result] = [following.attempt, await following.sending];
+      if (!attempt || !result) continue;
+      call.mayGroup = false;
+      return { attempt, result };
+    }
+    // The earlier calls may have failed over.
+    if (!this.#error) this.#index = cluster.current;
+    return undefined;
+  }
+
+  /** Returns a promise only if a callback supplies the access token. */
+  #authorize() {
+    const { headers, stream, until, poll } = this.#call;
+    if (stream || until || poll) return this.#authorizeWatch();
+    const { token } = this.#cluster.options;
+    return this.#cluster.authorize(headers, typeof token === "function" ? this.#leftMs() : 0, this.#options.signal);
+  }
+
+  /** @returns {Attempt} */
+  #prepare() {
+    const call = this.#call;
+    const url = this.#cluster.urls[this.#index];
     if (this.#held?.has(url)) call.headers.delete(FRESH_HEADER);
     else if (this.#held) call.headers.set(FRESH_HEADER, "best-effort");
     // Another call may have removed lost writes from the session meanwhile.
-    const after = cluster.attachSession(call);
-    const probed = call.stream && after ? await this.#probeBeforeStream(url, after) : undefined;
-    const limitMs = this.#attemptMs();
-    if (probed?.retry) return { url, after, limitMs, hasWaited: false, result: probed };
-    const seconds = this.#holdSeconds(after, limitMs);
+    const after = this.#cluster.attachSession(call);
+    const began = timing.now();
+    const attemptMs = this.#attemptMs(began);
+    const seconds = this.#holdSeconds(after, attemptMs);
     // A fresh read ignores `prefer: wait`.
     const hasWaited = !call.poll && seconds > 0 && !call.headers.has(FRESH_HEADER);
-    const timeoutMs = call.poll && seconds ? call.poll.limitMs : limitMs;
-    const result = await cluster.attempt(url, call, timeoutMs, seconds, signal);
-    call.inDoubt ||= call.write && (!result.error || result.inDoubt);
-    return { url, after, limitMs, hasWaited, result };
+    const limitMs = call.poll && seconds ? call.poll.limitMs : attemptMs;
+    const isCutShort = attemptMs !== this.#limits.timeoutMs;
+    return { url, call, began, limitMs, seconds, signal: this.#options.signal, after, hasWaited, isCutShort };
+  }
+
+  #send(/** @type {Attempt} */ attempt) {
+    return this.#call.stream && attempt.after ? this.#probeAndStream(attempt) : this.#cluster.exchanges.send(attempt);
   }
 
   /** Repeats a failing token callback until the deadline, for example while a device wakes up. */
@@ -138,21 +188,27 @@ class Retries {
 
   /**
    * A replica that lacks the session's writes would open the stream and stay silent.
-   * @returns {Promise<any>}
+   * @returns {Promise<Result>}
    */
-  #probeBeforeStream(/** @type {string} */ url, /** @type {string} */ after) {
+  async #probeAndStream(/** @type {Attempt} */ attempt) {
+    const { url, after, call } = attempt;
     // A local client may read everything, so it probes the watched path, which is cheaper.
-    return probe(this.#getter(), url, after, Infinity, this.#cluster.local && this.#call.path);
+    const probed = await probe(this.#getter(), url, after, Infinity, this.#cluster.local && call.path);
+    if (!probed.retry) return this.#cluster.exchanges.send(Object.assign(attempt, this.#prepare()));
+    attempt.hasWaited = false;
+    return probed;
   }
 
   /** Returns how many seconds a replica may delay its response. */
   #holdSeconds(/** @type {string} */ after, /** @type {number} */ limitMs) {
-    const { poll, stream, isUrgent } = this.#call;
+    const { poll, stream, isUrgent, lane, ticket } = this.#call;
     if (poll) return Math.min(POLL_SECONDS_MAX, poll.holdSeconds);
     // Half of the limit, to distinguish a waiting replica from a frozen one, or a second if it
     // fits.
     const half = Math.max(Math.floor(limitMs / 2000), limitMs > 1200 ? 1 : 0);
-    const isBrief = isUrgent || (after && this.#finding !== "present" && !stream);
+    // A wait for a counter lease holds up later calls until the replica reports it.
+    const isBrief =
+      isUrgent || (lane === "lease" && !ticket?.hasLeft) || (after && this.#finding !== "present" && !stream);
     return isBrief ? Math.min(SESSION_WAIT_SECONDS, half) : Math.min(POLL_SECONDS_MAX, Math.max(1, half));
   }
 
@@ -171,7 +227,7 @@ class Retries {
     };
   }
 
-  #succeed(/** @type {Attempt} */ { after, result }) {
+  #succeed(/** @type {Attempt} */ { after }, /** @type {import("./exchanges.js").Success} */ result) {
     const { losses, session } = this.#cluster;
     losses.dismiss(after);
     const { headers } = result;
@@ -180,15 +236,25 @@ class Retries {
     return result;
   }
 
-  #noteFailure(/** @type {Attempt} */ { result, limitMs }) {
+  #noteFailure(/** @type {Attempt} */ { url, isCutShort }, /** @type {Failure} */ result) {
+    const { error } = result;
     // If the deadline cut this attempt short, keep the previous error, which is more informative.
-    const wasCutShort = result.error.code === "timeout" && limitMs !== this.#limits.timeoutMs;
-    if (!this.#error || !wasCutShort) this.#error = result.error;
+    if (!this.#error || !(isCutShort && error.code === "timeout")) {
+      this.#error = error;
+      (this.#errors ??= new Map()).set(url, error);
+    }
+    if (error.code === "no_rights" && this.#call.ticket) this.#cluster.order.leave(this.#call.ticket);
     const timeLeft = result.headers?.get("dayfly-time-left-ms");
     if (timeLeft && !this.#call.stream && !this.#call.poll) {
       this.#functionEnd = timing.now() + Number(timeLeft);
       this.#end = Math.min(this.#end, this.#functionEnd + LAST_ATTEMPT_MS);
     }
+  }
+
+  /** Of the URLs' latest errors, prefers `not_yet`, and then any other response to none. */
+  #mostTellingError() {
+    const errors = [this.#error, ...(this.#errors?.values() ?? [])];
+    return errors.find(({ code }) => code === "not_yet") ?? errors.find(({ status }) => status) ?? this.#error;
   }
 
   /** Returns whether the call now lacks something that the server has rejected. */
@@ -205,34 +271,52 @@ class Retries {
   }
 
   /** Moves on to the next URL, and waits if necessary. Returns whether another attempt follows. */
-  async #prepareRetry(/** @type {Attempt} */ attempt) {
+  async #prepareRetry(/** @type {Attempt} */ attempt, /** @type {Failure} */ result) {
     const { headers, inDoubt, isResumed } = this.#call;
     // A watch reconnects just as its token expires, when the callback may still return the old one.
     const mayRenew = isResumed && this.#error.status === 401 && typeof this.#cluster.options.token === "function";
-    if (!attempt.result.retry && !mayRenew) return false;
-    const mayWaive = await this.#examineSession(attempt);
+    if (!result.retry && !mayRenew) return false;
+    const mayWaive = await this.#examineSession(attempt, result);
     // A proxy may buffer a stream's headers until the first event. Without `last-event-id`, the
     // replica sends an event immediately.
     if (this.#error.code === "timeout") headers.delete("last-event-id");
-    this.#cluster.leave(this.#index);
-    this.#index = (this.#index + 1) % this.#cluster.urls.length;
-    if (inDoubt && !headers.has("idempotency-key")) return false;
+    this.#isStaying = this.#shouldStay(result.error.code);
+    if (this.#isStaying) this.#stays++;
+    else this.#moveOn();
+    if (!this.#mayRepeat()) return false;
     if (inDoubt) markRetry(headers);
     return (await this.#finishRound(mayWaive)) || this.#pause();
+  }
+
+  /** Another replica may lack an unconfirmed write, and would then apply it a second time. */
+  #shouldStay(/** @type {string} */ code) {
+    const isApplied = code === "unconfirmed" || (code === "not_yet" && this.#isStaying);
+    const hasTime = this.#leftMs() > this.#limits.deadlineMs / 2 || this.#end === Infinity;
+    return isApplied && hasTime && this.#mayRepeat() && this.#stays < STAYS_MAX && this.#cluster.urls.length > 1;
+  }
+
+  #mayRepeat() {
+    return !this.#call.inDoubt || this.#call.headers.has("idempotency-key");
+  }
+
+  #moveOn() {
+    this.#tries++;
+    this.#cluster.leave(this.#index);
+    this.#index = (this.#index + 1) % this.#cluster.urls.length;
   }
 
   /**
    * Finds out whether the session's writes are missing, and throws if they are lost. Returns
    * whether the call may instead proceed without them.
    */
-  async #examineSession(/** @type {Attempt} */ { url, after, result, hasWaited }) {
+  async #examineSession(/** @type {Attempt} */ { url, after, hasWaited }, /** @type {Failure} */ result) {
     const [{ session, losses, options }, { deadlineMs }, { code }] = [this.#cluster, this.#limits, result.error];
     if (this.#held && code === "not_yet") {
       this.#held.add(url);
       hasWaited ||= deadlineMs - this.#leftMs() >= 1000;
     }
     const isWaivable = this.#call.isUrgent && after && !session.opaque && options.lossTimeoutMs !== Infinity;
-    if (isWaivable) (this.#waiver ??= new Waiver()).record(url, after, code, hasWaited);
+    if (isWaivable && !this.#isStaying) (this.#waiver ??= new Waiver()).record(url, after, code, hasWaited);
     const mayWaive = Boolean(isWaivable && this.#waiver?.fitsIn(Math.min(this.#limits.timeoutMs, this.#leftMs())));
     const mayWaiveLater = isWaivable && this.#held && new Waiver().fitsIn(deadlineMs);
     const needsCheck = after && code === "not_yet" && !mayWaive && !mayWaiveLater;
@@ -256,7 +340,7 @@ class Retries {
   /** Backs off after each round of the URLs. Returns whether there is time for another attempt. */
   async #pause() {
     const [{ isUrgent, until, outage }, { code, message }] = [this.#call, this.#error];
-    const rounds = this.#tries / this.#cluster.urls.length;
+    const rounds = this.#isStaying ? this.#stays : this.#tries / this.#cluster.urls.length;
     const isOutage = outage === "fail" && code === "no_replica" && message.startsWith(BROKER_AWAY);
     if (isUrgent && (code === "busy" || isOutage) && rounds >= 1) return false;
     const isWaiting = until && code === "not_yet";
@@ -279,12 +363,15 @@ class Retries {
    * Allows one long attempt after an urgent call has used up its default deadline at a replica that
    * is running. That replica responds as soon as the broker does, or turns out to be down.
    */
-  async #extendForSlowBroker(/** @type {Attempt} */ { url, result }, /** @type {number} */ index) {
+  async #extendForSlowBroker(
+    /** @type {Attempt} */ { url },
+    /** @type {Failure} */ result,
+    /** @type {number} */ index,
+  ) {
     const [cluster, call] = [this.#cluster, this.#call];
     const hasOwnDeadline = (this.#options.deadlineMs ?? cluster.options.deadlineMs) !== undefined;
     const waitsForBroker = call.isUrgent && (call.outage || call.headers.get(FRESH_HEADER) === "best-effort");
-    const mayRepeat = !call.inDoubt || call.headers.has("idempotency-key");
-    if (result.error.code !== "timeout" || hasOwnDeadline || !waitsForBroker || !mayRepeat) return false;
+    if (result.error.code !== "timeout" || hasOwnDeadline || !waitsForBroker || !this.#mayRepeat()) return false;
     if (!(await cluster.isRunning(url, this.#options.signal))) return false;
     this.#index = cluster.current = index;
     this.#limits.timeoutMs = cluster.options.timeoutMs ?? SLOW_BROKER_MS;
@@ -294,6 +381,6 @@ class Retries {
   }
 }
 
-function backoffMs(rounds) {
+function backoffMs(/** @type {number} */ rounds) {
   return Math.min(BACKOFF_MAX_MS, BACKOFF_FIRST_MS * 2 ** (rounds - 1)) * (0.5 + Math.random() / 2);
 }

@@ -1,6 +1,7 @@
 // Login sessions for any framework. They are documented in sessions.d.ts.
 
 import { ttlSeconds } from "./bounds.js";
+import { READ } from "./claims.js";
 import { StoredSessions } from "./stored-sessions.js";
 
 const ID_BYTES = 24;
@@ -24,26 +25,28 @@ export class Sessions {
   async create(/** @type {object} */ data) {
     const bytes = crypto.getRandomValues(new Uint8Array(ID_BYTES));
     const id = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+    // No other call can know the id yet.
     await this.#stored.save(id, { text: toText(data), expiresIn: this.#expiresIn, isFirst: true, isLogin: true });
     return id;
   }
 
   async get(/** @type {Cookie} */ id) {
-    const session = isId(id) && (await this.#stored.load(id));
+    const session = isId(id) && (await this.#stored.inOrder(id, READ, () => this.#stored.load(id)));
     return session ? JSON.parse(session.text) : null;
   }
 
   async set(/** @type {string} */ id, /** @type {object} */ data) {
     if (!isId(id)) throw new TypeError("set needs the id of a session, as create returns it");
-    await this.#stored.save(id, { text: toText(data), expiresIn: this.#expiresIn });
+    const save = { text: toText(data), expiresIn: this.#expiresIn };
+    await this.#stored.inOrder(id, undefined, () => this.#stored.save(id, save));
   }
 
   async touch(/** @type {Cookie} */ id) {
-    if (isId(id)) await this.#stored.renew(id, this.#expiresIn);
+    if (isId(id)) await this.#stored.touch(id, this.#expiresIn);
   }
 
   async destroy(/** @type {Cookie} */ id) {
-    if (isId(id)) await this.#stored.destroy(id);
+    if (isId(id)) await this.#stored.inOrder(id, undefined, () => this.#stored.destroy(id));
   }
 }
 

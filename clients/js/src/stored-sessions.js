@@ -1,13 +1,25 @@
 // The keys of login sessions. Python's `_logins.py` has the same layout and rules.
 
+import { asStep, inOrder } from "./claims.js";
 import { checkOptions, checkStore, DayflyError } from "./error.js";
 import { evictingCaches } from "./eviction.js";
 import { checkFresh } from "./fresh.js";
 import { ignoreBusy } from "./held-hits.js";
-import { ACCEPT_INCOMPLETE, bestEffort, confirmed, urgent, WITH_DEADLINES } from "./urgent.js";
+import {
+  ACCEPT_INCOMPLETE,
+  bestEffort,
+  confirmed,
+  KEEPS_RUNNING,
+  SLOW_BROKER_MS,
+  urgent,
+  URGENT_DEADLINE_MS,
+  WITH_DEADLINES,
+} from "./policy.js";
+import { RecentRenewals } from "./recent-renewals.js";
 
 /** @typedef {{text: string, expiresAt?: number}} StoredSession */
 
+const TYPES = /** @type {const} */ (["dwflag", "lwwregister"]);
 const DAY_MS = 86_400_000;
 /** How long a logout is recorded: the default retention, for which a replica may lag. */
 const LOGOUT_SECONDS = 7200;
@@ -22,13 +34,16 @@ const UNDECIDED =
  *
  * The writes of a login need the broker's confirm. A fresh read therefore finds every session, and
  * only a fresh read can show that there is none.
+ *
+ * The methods that take an id must run inside `inOrder`, except for `touch`.
  */
 export class StoredSessions {
   #db;
   #prefix;
   #fresh;
-  /** The options of reads, of renewals, of the writes of a login, and of all other writes. */
+  /** The options of the queue, of reads, of renewals, of the writes of a login, and of all other writes. */
   #calls;
+  #renewals = new RecentRenewals();
 
   /**
    * @param {import("../index.js").Dayfly} db
@@ -47,8 +62,10 @@ export class StoredSessions {
     this.#prefix = prefix;
     this.#fresh = fresh;
     this.ttlMs = ttlMs;
-    const call = { deadlineMs };
+    const call = asStep({ deadlineMs });
     this.#calls = {
+      // The call in front may be waiting for a slow broker.
+      queue: { deadlineMs: deadlineMs ?? URGENT_DEADLINE_MS + SLOW_BROKER_MS },
       read: urgent(call),
       renewal: bestEffort(call),
       login: confirmed(outage === "accept" ? "accept" : "fail", call),
@@ -57,11 +74,35 @@ export class StoredSessions {
   }
 
   /**
+   * Runs a task as one call on a session.
+   * @template T
+   * @param {string} id
+   * @param {string | undefined} mode
+   * @param {() => Promise<T>} task
+   */
+  inOrder(id, mode, task) {
+    return inOrder(this.#db, [{ key: this.#prefix + id, mode }], this.#calls.queue, task);
+  }
+
+  /**
+   * Renews a session, unless that has just been done. Only a process that may be frozen after its
+   * response waits for the renewal, and sees its error.
+   */
+  async touch(/** @type {string} */ id, /** @type {number} */ expiresIn) {
+    if (this.#renewals.covers(id, expiresIn)) return;
+    const renewal = this.inOrder(id, `renew ${Math.round(expiresIn)}`, () => this.renew(id, expiresIn));
+    if (!Reflect.get(this.#db, KEEPS_RUNNING)) return renewal;
+    this.#renewals.add(id, expiresIn);
+    // The session's next request tries again.
+    renewal.catch(() => this.#renewals.delete(id));
+  }
+
+  /**
    * Returns null if there is no such session, and throws if the replica cannot tell.
    * @returns {Promise<StoredSession | null>}
    */
   async load(/** @type {string} */ id) {
-    const handles = [this.#db.dwflag(this.#prefix + id), this.#db.lwwregister(this.#prefix + id)];
+    const handles = TYPES.map((type) => ({ type, key: this.#prefix + id }));
     for (const fresh of [this.#fresh, /** @type {const} */ ("best-effort")]) {
       const options = { ...this.#calls.read, fresh, [WITH_DEADLINES]: true };
       /** @type {{values: unknown[], deadlines?: (number | undefined)[], isFresh?: boolean}} */
@@ -87,6 +128,7 @@ export class StoredSessions {
    */
   async save(id, { text, expiresIn, isFirst, isLogin }) {
     const key = this.#prefix + id;
+    this.#renewals.delete(id);
     const flag = { type: "dwflag", key, [isFirst ? "enable" : "expire"]: true, expiresIn };
     await this.#write([{ type: "lwwregister", key, set: text, expiresIn }, flag], isLogin);
   }

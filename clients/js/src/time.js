@@ -11,6 +11,12 @@ export const timing = {
     const timer = setTimeout(callback, ms);
     return () => clearTimeout(timer);
   },
+  /** Calls back after the I/O that is ready, or at once in a runtime that cannot wait for that. */
+  onNextTurn(/** @type {() => void} */ callback) {
+    const setImmediate = Reflect.get(globalThis, "setImmediate");
+    if (setImmediate) setImmediate(callback);
+    else Promise.resolve().then(callback);
+  },
 };
 
 /** A timeout and an abort signal, which apply to one wait at a time until `clear`. */
@@ -68,7 +74,7 @@ export async function within(ms, signal, promise) {
   }
 }
 
-function timedOut(/** @type {number} */ ms) {
+export function timedOut(/** @type {number} */ ms) {
   return new DayflyError("timeout", `no response within ${Math.round(ms)} ms`);
 }
 

@@ -1,3 +1,4 @@
+import { TAKE } from "./claims.js";
 import { Cluster } from "./cluster.js";
 import { DayflyError, isControlFlow } from "./error.js";
 import { createFeeds } from "./feeds.js";
@@ -5,8 +6,32 @@ import { checkFresh, FRESH_HEADER, freshHeader } from "./fresh.js";
 import { parse, stringify } from "./json.js";
 import { isSequenced, KeySource, markRetry } from "./keys.js";
 import { LOCAL } from "./local.js";
-import { sendWithRetries } from "./retries.js";
-import { ACCEPT_INCOMPLETE, OUTAGE, STORE_PERCENT, URGENT } from "./urgent.js";
+import { Retries } from "./retries.js";
+import { timing } from "./time.js";
+import { ACCEPT_INCOMPLETE, OUTAGE, QUEUED_MS, STORE_PERCENT, URGENT } from "./policy.js";
+
+/**
+ * @typedef {import("./claims.js").Claim} Claim
+ * @typedef {import("./cluster.js").Call} Call
+ * @typedef {import("./exchanges.js").Success} Success
+ * @typedef {import("./policy.js").Options} Options
+ *
+ * @typedef {object} ApiRequest
+ * @property {string} path
+ * @property {string} [method]
+ * @property {unknown} [body]
+ * @property {Record<string, string | undefined>} [headers]
+ * @property {string | false} [prefer]
+ * @property {boolean} [write]
+ * @property {boolean} [stream]
+ * @property {boolean} [until]
+ * @property {boolean} [admin] Whether it ignores the session.
+ * @property {Call["poll"]} [poll] The timing of a shared watch.
+ * @property {boolean} [isResumed] Whether a watch reconnects.
+ * @property {Claim[]} [claims] The keys on which it keeps its order.
+ * @property {(json: any) => Promise<void>} [readRest] Completes a write's paged
+ * response, before later calls change the value.
+ */
 
 export const CALL_OPTIONS = ["signal", "deadlineMs", "onRetry"];
 export const READ_OPTIONS = [...CALL_OPTIONS, "fresh"];
@@ -30,6 +55,7 @@ export class Transport {
     this.#options = options;
     this.#local = options[LOCAL];
     this.session = this.#cluster.session;
+    if (this.#local) this.#local.whenUnblocked = () => this.#cluster.order.whenUnblocked();
     this.feeds = createFeeds(this, this.#local);
   }
 
@@ -38,8 +64,9 @@ export class Transport {
   }
 
   /** Reads a key from the replica in this process, or returns undefined if `send` is needed. */
-  readLocally(/** @type {string} */ path) {
-    return this.#options.fresh ? undefined : this.#local?.cached(path, this.#cluster.sessionToken({}), this);
+  readLocally(/** @type {string} */ path, /** @type {string} */ key) {
+    if (!this.#local || this.#options.fresh || this.#cluster.order.has(key)) return undefined;
+    return this.#local.cached(path, this.#cluster.sessionToken({}), this);
   }
 
   /** Completes the options of a call with the client's. */
@@ -52,37 +79,62 @@ export class Transport {
   }
 
   /**
-   * `request` has `path`, and may have `method`, `body`, `headers`, `prefer`, `write`, `stream`,
-   * `until`, `admin`, `poll` (the timing of a shared watch) and `isResumed` (a watch reconnects).
+   * See `inOrder` in claims.js.
+   * @template T
+   * @param {Claim[]} claims
+   * @param {Options} options
+   * @param {(queuedMs: number) => Promise<T>} task
    */
-  async send(request, options) {
+  async inOrder(claims, options, task) {
+    const { order } = this.#cluster;
+    const ticket = order.enter(claims);
+    try {
+      return await task(ticket.isBlocked ? await this.#waitInQueue(ticket, options) : 0);
+    } finally {
+      order.leave(ticket);
+    }
+  }
+
+  /** Returns how long the wait took. */
+  async #waitInQueue(/** @type {import("./order.js").Ticket} */ ticket, /** @type {Options} */ options) {
+    const began = timing.now();
+    const limitMs = Math.min(this.#cluster.limits(options).deadlineMs, this.#local?.timeLeftMs() ?? Infinity);
+    await ticket.wait(limitMs, options.signal);
+    return timing.now() - began;
+  }
+
+  /** @returns {Promise<Success>} */
+  async send(/** @type {ApiRequest} */ request, /** @type {Options} */ options) {
     const body = request.body === undefined ? undefined : stringify(request.body);
     const fresh = freshHeader(request, options.fresh ?? this.#options.fresh);
-    if (this.#local && !fresh && isPlainRead(request) && !options.signal?.aborted) {
-      // A read that succeeds at once needs no timeout or retry state.
-      const token = this.#cluster.sessionToken(request);
-      const result = this.#localResult(await this.#local.read(request.method ?? "GET", request.path, body, token));
-      if (result) return result;
-    }
-    if (request.write && options.confirm !== undefined && !CONFIRMATIONS.includes(options.confirm)) {
-      throw new TypeError(`confirm must be one of ${CONFIRMATIONS.join(", ")}`);
-    }
-    if (options[URGENT] && this.#cluster.hasOutage) await this.#cluster.failUnlessRecovered();
-    const wantsKey = request.write && (options.idempotencyKey ?? null) === null && this.#options.idempotency !== false;
-    const own = wantsKey ? this.#keys.take() : undefined;
-    const call = this.#toCall(request, body, options);
-    if (request.write) this.#addWriteHeaders(call.headers, options, own?.key);
-    if (fresh) call.headers.set(FRESH_HEADER, fresh);
+    if (request.write) this.#checkWriteOptions(options);
+    const { order } = this.#cluster;
+    const ticket = request.claims && options[QUEUED_MS] === undefined ? order.enter(request.claims) : undefined;
+    /** @type {Call | undefined} */
+    let call;
     try {
-      const response = await sendWithRetries(this.#cluster, call, options);
+      if (this.#local && !fresh && isPlainRead(request) && !options.signal?.aborted && !ticket?.isBlocked) {
+        // A read that succeeds at once needs no timeout or retry state.
+        const token = this.#cluster.sessionToken(request);
+        const result = this.#localResult(await this.#local.read(request.method ?? "GET", request.path, body, token));
+        if (result) return result;
+      }
+      if (options[URGENT] && this.#cluster.hasOutage) await this.#cluster.failUnlessRecovered();
+      const wantsKey =
+        request.write && (options.idempotencyKey ?? null) === null && this.#options.idempotency !== false;
+      const own = wantsKey ? this.#keys.take() : undefined;
+      call = this.#toCall(request, body, options, ticket);
+      if (request.write) addWriteHeaders(call.headers, options, own?.key);
+      if (fresh) call.headers.set(FRESH_HEADER, fresh);
+      const response = await new Retries(this.#cluster, call, options).run();
       if (!call.headers.has("dayfly-retry")) own?.release();
+      call = undefined;
+      if (request.readRest && response.json?.next) await request.readRest(response.json);
       return response;
     } catch (cause) {
-      if (cause instanceof DayflyError) throw explain(cause, call);
-      if (isControlFlow(cause)) throw cause;
-      // For example an exception of `onRetry`. The caller must still learn that the write was sent.
-      throw call.inDoubt ? explain(new DayflyError("client_error", String(cause), { cause }), call) : cause;
+      throw call ? toCallError(cause, call) : cause;
     } finally {
+      if (ticket) order.leave(ticket);
       if (request.write) for (const observe of this.writeObservers) observe(request.path, body ?? "");
     }
   }
@@ -94,8 +146,14 @@ export class Transport {
     return status === 404 && JSON.parse(body).error.code === "no_such_key" ? { headers, json: undefined } : undefined;
   }
 
-  /** @returns {import("./cluster.js").Call} */
-  #toCall(request, /** @type {string | undefined} */ body, options) {
+  /**
+   * @param {ApiRequest} request
+   * @param {string | undefined} body
+   * @param {Options} options
+   * @param {Call["ticket"]} ticket
+   * @returns {Call}
+   */
+  #toCall(request, body, options, ticket) {
     const { method = "GET", path, write, stream, until, admin, poll, isResumed, prefer } = request;
     const headers = this.#cluster.headers(request.headers);
     if (body !== undefined) headers.set("content-type", "application/json");
@@ -117,25 +175,54 @@ export class Transport {
       isUrgent: options[URGENT],
       acceptIncomplete: options[ACCEPT_INCOMPLETE] ?? this.#options.acceptIncomplete,
       mayGroup: !stream && !until && !poll && !request.headers,
+      lane: laneOf(request, options),
+      ticket,
       inDoubt: false,
       isSessionAhead: false,
       attached: undefined,
     };
   }
 
-  #addWriteHeaders(/** @type {Map<string, string>} */ headers, options, /** @type {string | undefined} */ ownKey) {
-    const { observed, idempotencyKey: key = null } = options;
+  #checkWriteOptions(/** @type {Options} */ options) {
+    const { confirm, observed, idempotencyKey: key = null } = options;
+    if (confirm !== undefined && !CONFIRMATIONS.includes(confirm)) {
+      throw new TypeError(`confirm must be one of ${CONFIRMATIONS.join(", ")}`);
+    }
     if ("observed" in options && !(typeof observed === "string" && (this.#local ? observed : isPrintable(observed)))) {
       throw new TypeError("observed must be a string returned by read(); omit it to remove unconditionally");
     }
     if (key !== null && key !== false && !(typeof key === "string" && /^(?! )[ -~]{0,254}[!-~]$/.test(key))) {
       throw new TypeError("idempotencyKey must be false, or 1 to 255 ASCII characters without surrounding spaces");
     }
-    if (key ?? ownKey) headers.set("idempotency-key", key ?? ownKey);
-    // The caller may be retrying a write with the key from an earlier error.
-    if (isSequenced(key)) markRetry(headers);
-    if (observed) headers.set("dayfly-observed", observed);
   }
+}
+
+/**
+ * @param {Map<string, string>} headers
+ * @param {Options} options
+ * @param {string | undefined} ownKey
+ */
+function addWriteHeaders(headers, { observed, idempotencyKey }, ownKey) {
+  const key = idempotencyKey ?? ownKey;
+  if (key) headers.set("idempotency-key", key);
+  // The caller may be retrying a write with the key from an earlier error.
+  if (isSequenced(idempotencyKey)) markRetry(headers);
+  if (observed) headers.set("dayfly-observed", observed);
+}
+
+/** @returns {import("./connections.js").Lane} */
+function laneOf(/** @type {ApiRequest} */ { write, until, poll, claims }, /** @type {Options} */ options) {
+  if (until || poll) return "watch";
+  if (options[URGENT]) return "urgent";
+  if (!write) return "read";
+  return claims?.some(({ mode }) => mode?.startsWith(TAKE)) ? "lease" : "write";
+}
+
+function toCallError(/** @type {unknown} */ cause, /** @type {Call} */ call) {
+  if (cause instanceof DayflyError) return explain(cause, call);
+  if (isControlFlow(cause) || !call.inDoubt) return cause;
+  // For example an exception of `onRetry`. The caller must still learn that the write was sent.
+  return explain(new DayflyError("client_error", String(cause), { cause }), call);
 }
 
 /** Builds a query string, omitting undefined parameters. */

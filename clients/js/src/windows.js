@@ -1,7 +1,7 @@
 // Counts hits per time window. The Python client stores the same data, in `_limiter.py`.
 
 import { INTERNAL_COUNTER } from "./handles.js";
-import { bestEffort } from "./urgent.js";
+import { bestEffort } from "./policy.js";
 
 /**
  * @typedef {{count: number, endsAt: number}} Slot Hits that stop counting at the same time.

@@ -1,4 +1,4 @@
-// Retry behaviour, tested with scripted responses that a healthy cluster would not produce.
+// Retry behaviour that is specific to this client. retry-cases.test.js has the shared rules.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -6,49 +6,12 @@ import { Dayfly } from "dayfly";
 
 const ok = (headers) => Response.json({ value: 1 }, { headers });
 const errorResponse = (status, code, headers) => Response.json({ error: { code, message: code } }, { status, headers });
-const upgrade = () => errorResponse(409, "needs_upgrade");
 const LOST = undefined;
 
 function scripted(responses, options) {
   const sent = [];
   const fetch = async (_, { headers }) => responses[sent.push(headers) - 1] ?? Promise.reject(new Error("reset"));
   return { sent, counter: new Dayfly(["http://a.invalid", "http://b.invalid"], { fetch, ...options }).gcounter("n") };
-}
-
-const keyless = { idempotencyKey: false };
-// `keys` has a character for each attempt: "k" with the first attempt's key, "-" without a key.
-for (const [name, options, responses, keys, outcome] of [
-  ["keeps its key", {}, [LOST, errorResponse(503, "unconfirmed"), new Response("", { status: 502 }), ok()], "kkkk", 1],
-  ["stays in doubt after a rejection", {}, [LOST, errorResponse(401, "bad_token")], "kk", "unknown"],
-  ["is not repeated at a full store", {}, [errorResponse(507, "store_full")], "k", "refused"],
-  ["is in doubt after a non-Dayfly response", {}, [new Response("<html>")], "k", "unknown"],
-  [
-    "without a key stops in doubt",
-    keyless,
-    [errorResponse(503, "busy"), errorResponse(503, "no_replica")],
-    "--",
-    "unknown",
-  ],
-  [
-    "without a key is retried if rejected",
-    keyless,
-    [errorResponse(503, "no_replica", { "retry-after": "1" }), ok()],
-    "--",
-    1,
-  ],
-  ["without a key waits for rights", keyless, [errorResponse(503, "no_rights"), ok()], "--", 1],
-  ["is not repeated without stock", {}, [errorResponse(409, "insufficient"), ok()], "k", "refused"],
-  ["drops its key for an old member", {}, [upgrade(), ok()], "k-", 1],
-  ["that dropped its key stops in doubt", {}, [upgrade(), LOST], "k-", "unknown"],
-  ["in doubt never drops its key", {}, [LOST, upgrade()], "kk", "unknown"],
-  ["never drops the caller's key", { idempotencyKey: "mine" }, [upgrade()], "k", "refused"],
-]) {
-  test(`a write ${name}`, async () => {
-    const { sent, counter } = scripted(responses);
-    assert.equal(await counter.increment(1, options).catch((error) => error.outcome), outcome);
-    const used = sent.map((headers) => headers["idempotency-key"]);
-    assert.equal(used.map((key) => (!key ? "-" : key === used[0] ? "k" : "?")).join(""), keys);
-  });
 }
 
 test("a client id is used again only after a write that needed no retry", async () => {
@@ -63,13 +26,6 @@ test("a client id is used again only after a write that needed no retry", async 
     ([, id, number], at) => `${ids.indexOf(id)}:${number}${sent[at]["dayfly-retry"] ? "r" : ""}`,
   );
   assert.deepEqual(attempts, ["0:1", "0:2", "0:2r", "1:1", "2:1", "0:2r"]);
-});
-
-test("only the retry of a caller's key is marked", async () => {
-  const { sent, counter } = scripted([LOST, ok()]);
-  await counter.increment(1, { idempotencyKey: "mine" });
-  const marks = sent.map((headers) => headers["dayfly-retry"]);
-  assert.deepEqual(marks, [undefined, "true"]);
 });
 
 test("a bootstrapping replica is skipped", async () => {

@@ -7,7 +7,7 @@ import { cacheHandles } from "./handle-cache.js";
 import { createHandler, listen } from "./http.js";
 import { awaitStart, createHost, ignoresInvocations, wrapHandler, wrapLambdaHandler } from "./invocations.js";
 import { LOCAL_URL, LocalReplica } from "./local.js";
-import { nextTurn, steadyMs } from "./real-time.js";
+import { onNextTurn, steadyMs } from "./real-time.js";
 import { givenSetting, splitOptions } from "./settings.js";
 import { warnAboutPileUp, warnAboutSettings } from "./warnings.js";
 
@@ -21,7 +21,7 @@ const START_TIMEOUT_MS = 30_000;
 const CLOSE_TIMEOUT_MS = 10_000;
 const RETENTION_MAX_SECONDS = 604_800;
 
-Object.assign(timing, { now: steadyMs, startTimer: startDeadline });
+Object.assign(timing, { now: steadyMs, startTimer: startDeadline, onNextTurn });
 
 /** A client with its own replica. Its methods are documented in index.d.ts. */
 export class Dayfly extends Client {
@@ -110,11 +110,12 @@ export class Dayfly extends Client {
   }
 
   async #close(/** @type {number} */ timeoutMs) {
-    // Let the writes that were called just before reach the replica.
-    await nextTurn();
+    const end = steadyMs() + timeoutMs;
+    // Calls that are still queued after that fail with `closed`.
+    await within(timeoutMs, undefined, this.#local.flushCalls()).catch(() => {});
     if (this.#host.isStopped) return;
     this.#local.close();
-    this.#host.leave(timeoutMs);
+    this.#host.leave(Math.max(1, end - steadyMs()));
     const error = await this.closed;
     if (error) throw Object.assign(new DayflyError("unconfirmed", error.message), { outcome: "unknown" });
   }

@@ -8,7 +8,7 @@ import { instantiate } from "./component.js";
 import { ConnectionPool } from "./connection-pool.js";
 import { DirectoryStore, readValue } from "./operations.js";
 import { fetchResponse } from "./outbound.js";
-import { onNextTurn, startTimer, steadyMs } from "./real-time.js";
+import { nextTurn, onNextTurn, startTimer, steadyMs } from "./real-time.js";
 import { WallClock } from "./wall-clock.js";
 
 /**
@@ -95,6 +95,9 @@ export class Host extends EventEmitter {
     const retentionMs = Number(this.setting("retention") ?? RETENTION_DEFAULT_SECONDS) * 1000;
     if (!hasBroker) this.#clock.divideJumps(retentionMs, () => this.#settle());
   }
+
+  /** Resolves once the calls that the client has queued have arrived. `LocalReplica` replaces it. */
+  flushCalls = nextTurn;
 
   get isStopped() {
     return this.#runtime === undefined;

@@ -72,6 +72,10 @@ export function wrapLambdaHandler(/** @type {Host} */ host, /** @type {Handler} 
   return Object.assign(wrapped, handler);
 }
 
+export function mayFreeze(/** @type {Host} */ host) {
+  return host instanceof InvokedHost;
+}
+
 /** Returns whether the replica stays connected between invocations, which a freeze would break. */
 export function ignoresInvocations(/** @type {Host} */ host) {
   return !(host instanceof InvokedHost) && Boolean(host.setting("broker"));
@@ -134,7 +138,7 @@ class InvokedHost extends Host {
   /** Resolves once the process may be frozen, or another invocation keeps it running. */
   async endHandler() {
     // Let writes that the handler did not await reach the replica.
-    await nextTurn();
+    await (this.#running > 1 ? nextTurn() : this.flushCalls());
     if (--this.#running > 0) return;
     this.#calls.clear();
     this.#finishing++;

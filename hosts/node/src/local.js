@@ -2,6 +2,7 @@
 
 import { DayflyError } from "../generated/client/src/error.js";
 import { headerBlock } from "./header-block.js";
+import { mayFreeze } from "./invocations.js";
 import { ReadCache } from "./read-cache.js";
 import { nextTurn, steadyMs } from "./real-time.js";
 
@@ -20,6 +21,8 @@ const NO_BODY = Buffer.alloc(0);
 export class LocalReplica {
   /** @type {(isFailure: boolean) => void} */
   onClose = () => {};
+  /** @type {() => Promise<void> | undefined} */
+  whenUnblocked = () => undefined;
   #host;
   #cache;
   #isClosed = false;
@@ -38,7 +41,20 @@ export class LocalReplica {
       const response = this.#readNow("GET", path, undefined, sessionToken);
       return response && !new HeaderBlock(response.headers).has("dayfly-complete") ? response : undefined;
     });
+    this.mayFreeze = mayFreeze(host);
+    host.flushCalls = () => this.flushCalls();
     host.once("stopped", () => this.close());
+  }
+
+  /** Lets the calls that have been made reach the replica, including those behind others on their key. */
+  async flushCalls() {
+    await nextTurn();
+    const unblocked = this.whenUnblocked();
+    if (!unblocked) return;
+    await unblocked;
+    // The last call joins a group in this turn, which may be sent in the next.
+    await nextTurn();
+    await nextTurn();
   }
 
   /** Ends the watches and rejects further calls. */

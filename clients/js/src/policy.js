@@ -15,6 +15,25 @@ export const WITH_DEADLINES = Symbol.for("dayfly.withDeadlines");
 export const OUTAGE = Symbol.for("dayfly.outage");
 /** The key of an internal option, with which a write fails if the store is fuller than that. */
 export const STORE_PERCENT = Symbol.for("dayfly.storePercent");
+/**
+ * The key of an internal option, with which a call skips the queue because it is a step of
+ * `inOrder`. Its value is the time that the queue has already taken of the deadline.
+ */
+export const QUEUED_MS = Symbol.for("dayfly.queuedMs");
+
+/** The key of an internal property of the client, which says whether a call may outlast a page. */
+export const KEEPS_RUNNING = Symbol.for("dayfly.keepsRunning");
+
+/**
+ * @typedef {import("../index.js").ReadOptions & import("../index.js").WriteOptions & {
+ *   [URGENT]?: boolean,
+ *   [ACCEPT_INCOMPLETE]?: boolean,
+ *   [WITH_DEADLINES]?: boolean,
+ *   [OUTAGE]?: string,
+ *   [STORE_PERCENT]?: number,
+ *   [QUEUED_MS]?: number,
+ * }} Options The options of any call, including the internal ones.
+ */
 
 /** The default deadline of an urgent call, which leaves time to respond within two seconds. */
 export const URGENT_DEADLINE_MS = 1800;

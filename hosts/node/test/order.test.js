@@ -1,0 +1,50 @@
+// The order and the grouping of an embedded client's calls.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { checkPrograms } from "../../../clients/js/test/programs.js";
+import { Host } from "../src/host.js";
+import { newCluster, open } from "./databases.js";
+
+const PATIENT = { deadlineMs: 80_000 };
+const times = (count, call) => Array.from({ length: count }, (_, index) => call(index));
+
+for (const [name, options] of Object.entries({
+  "in memory": () => ({}),
+  "with a broker": newCluster,
+  "without groups": () => ({ ...newCluster(), grouping: false }),
+})) {
+  test(`unawaited calls return the same as awaited ones, ${name}`, async (t) => {
+    await checkPrograms(await open(t, { ...PATIENT, ...options() }), await open(t, PATIENT), 3);
+  });
+}
+
+test("closing sends the writes that are queued behind others", async (t) => {
+  const cluster = newCluster();
+  const [db, other] = [await open(t, cluster), await open(t, cluster)];
+  const writes = times(300, (index) => db.lwwregister("last").set(index));
+  await db.close();
+  assert.equal((await Promise.all(writes)).length, 300);
+  assert.equal(await other.lwwregister("last").get({ fresh: true }), 299);
+});
+
+test("an invocation ends only after the writes that are queued behind others", async (t) => {
+  const db = await open(t, { ...newCluster(), scheduling: "invocations" });
+  const requests = t.mock.method(Host.prototype, "request");
+  let writes;
+  const value = "x".repeat(10_000);
+  await db.invocation(() => void (writes = times(5, () => db.lwwregister("large").set(value))))();
+  assert.equal(requests.mock.callCount(), 5);
+  await Promise.all(writes);
+});
+
+test("calls from separate callbacks of one turn of the event loop share a request", async (t) => {
+  const db = await open(t, newCluster());
+  await db.ready();
+  const requests = t.mock.method(Host.prototype, "request");
+  const inOwnCallback = (index) =>
+    new Promise((resolve) => setImmediate(() => resolve(db.gcounter(`k${index}`).increment())));
+  await Promise.all(times(20, inOwnCallback));
+  const targets = requests.mock.calls.map(({ arguments: [{ target }] }) => target);
+  assert.deepEqual(targets, ["/v1/data/gcounter/k0", "/v1/group/writes"]);
+});
