@@ -9,7 +9,7 @@ const BATCH_LENGTH = 16_384;
  * replicas recognize those of a repeated import.
  * @param {import("./transport.js").Transport} transport
  * @param {Iterable<string> | AsyncIterable<string>} lines
- * @param {{dryRun?: boolean}} options
+ * @param {import("../index.js").CallOptions & {dryRun?: boolean}} options
  * @returns {Promise<{imported: number, expired: number}>}
  */
 export async function importLines(transport, lines, options) {

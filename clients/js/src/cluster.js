@@ -57,7 +57,7 @@ export class Cluster {
   order = new Order();
   #outages;
 
-  constructor(/** @type {string | string[]} */ urls, options) {
+  constructor(/** @type {string | URL | readonly (string | URL)[]} */ urls, /** @type {ClientOptions} */ options) {
     this.urls = [urls].flat().map(baseUrl);
     if (this.urls.length === 0) throw new TypeError("at least one URL is required");
     if (!/^[\w!#$%&'*+.^`|~-]+$/.test(options.tokenHeader ?? "x")) throw new TypeError("tokenHeader is no header name");
@@ -75,7 +75,7 @@ export class Cluster {
   }
 
   /** @returns {Limits} */
-  limits(options) {
+  limits(/** @type {import("./policy.js").Options} */ options) {
     const defaultMs = this.options.deadlineMs ?? (options[URGENT] ? URGENT_DEADLINE_MS : 30_000);
     const { deadlineMs = defaultMs, onRetry = this.options.onRetry } = options;
     const shareMs = options[URGENT] && this.urls.length > 1 ? deadlineMs * URGENT_ATTEMPT_SHARE : Infinity;
@@ -123,11 +123,17 @@ export class Cluster {
    */
   authorize(headers, limitMs, signal) {
     const { token } = this.options;
-    if (typeof token !== "function" || signal?.aborted) return this.#setToken(headers, token, signal);
+    if (typeof token !== "function") return this.#setToken(headers, token, signal);
+    if (signal?.aborted) throw aborted(signal);
     return fetchToken(token, limitMs, signal).then((text) => this.#setToken(headers, text, signal));
   }
 
-  #setToken(/** @type {Map<string, string>} */ headers, token, /** @type {AbortSignal | undefined} */ signal) {
+  /**
+   * @param {Map<string, string>} headers
+   * @param {string | undefined} token
+   * @param {AbortSignal | undefined} signal
+   */
+  #setToken(headers, token, signal) {
     if (signal?.aborted) throw aborted(signal);
     if (!token) return;
     // Validate here, because the error of an HTTP client would contain the access token.
@@ -176,7 +182,12 @@ export class Cluster {
   }
 }
 
-async function fetchToken(callback, /** @type {number} */ limitMs, /** @type {AbortSignal | undefined} */ signal) {
+/**
+ * @param {() => string | undefined | Promise<string | undefined>} callback
+ * @param {number} limitMs
+ * @param {AbortSignal | undefined} signal
+ */
+async function fetchToken(callback, limitMs, signal) {
   try {
     return await within(limitMs, signal, callback());
   } catch (cause) {
@@ -185,8 +196,8 @@ async function fetchToken(callback, /** @type {number} */ limitMs, /** @type {Ab
   }
 }
 
-function baseUrl(url) {
-  if (!/^https?:\/\/[^/?#@]+(\/[^?#]*)?$/i.test(url)) {
+function baseUrl(/** @type {string | URL} */ url) {
+  if (!/^https?:\/\/[^/?#@]+(\/[^?#]*)?$/i.test(String(url))) {
     throw new TypeError("a URL must begin with http:// or https://, and have no user, query or fragment");
   }
   return new URL(url).href.replace(/\/+$/, "");

@@ -13,7 +13,7 @@ const LAYERS_MAX = 5;
  * @returns {Promise<string>}
  */
 export async function decodeBody(chunks, contentEncoding) {
-  let bytes = chunks.length === 1 ? chunks[0] : globalThis["Buffer"].concat(chunks);
+  let bytes = chunks.length === 1 ? chunks[0] : Reflect.get(globalThis, "Buffer").concat(chunks);
   const codings = contentEncoding?.split(",").map((name) => name.trim().toLowerCase()) ?? [];
   if (bytes.length > 0 && codings.every((name) => CODINGS.includes(name))) {
     if (codings.length > LAYERS_MAX) throw new Error(`the response has more than ${LAYERS_MAX} content encodings`);
@@ -34,10 +34,14 @@ function decompress(bytes, coding) {
   const zlib = builtinModule("zlib");
   const finishFlush = coding === "br" ? zlib.constants.BROTLI_OPERATION_FLUSH : zlib.constants.Z_SYNC_FLUSH;
   return new Promise((resolve, reject) => {
-    zlib[decompressorName(bytes, coding)](bytes, { finishFlush }, (cause, result) => {
-      if (cause) reject(new Error(`the response is not valid ${coding} data: ${cause.message}`, { cause }));
-      else resolve(result);
-    });
+    zlib[decompressorName(bytes, coding)](
+      bytes,
+      { finishFlush },
+      (/** @type {Error | null} */ cause, /** @type {Uint8Array} */ result) => {
+        if (cause) reject(new Error(`the response is not valid ${coding} data: ${cause.message}`, { cause }));
+        else resolve(result);
+      },
+    );
   });
 }
 

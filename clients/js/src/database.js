@@ -26,6 +26,13 @@ import { CALL_OPTIONS, query, READ_OPTIONS, Transport, WRITE_OPTIONS } from "./t
 import { KEEPS_RUNNING, WITH_DEADLINES } from "./policy.js";
 import { watch, WATCH_OPTIONS } from "./watch.js";
 
+/**
+ * @typedef {import("./policy.js").Options} Options
+ * @typedef {import("./transport.js").Query} Query
+ * @typedef {import("../index.js").Key} Key
+ * @typedef {import("./cluster.js").ClientOptions} ClientOptions
+ */
+
 const CONNECTION_OPTIONS = [
   "token",
   "tokenHeader",
@@ -49,7 +56,7 @@ export const ON_WRITE = Symbol.for("dayfly.onWrite");
 export class Dayfly {
   #transport;
 
-  constructor(urls, options = {}) {
+  constructor(/** @type {string | URL | readonly (string | URL)[]} */ urls, /** @type {ClientOptions} */ options = {}) {
     checkOptions(options, [...CONNECTION_OPTIONS, ...DATA_OPTIONS]);
     this.#transport = new Transport(urls, options);
     this.session = this.#transport.session;
@@ -71,33 +78,35 @@ export class Dayfly {
 
   #onWrite(/** @type {string} */ prefix, /** @type {() => void} */ listener, /** @type {AbortSignal} */ signal) {
     const [inPath, inBody] = [encodeURIComponent(prefix), JSON.stringify(prefix).slice(1, -1)];
-    const observe = (path, body) => (path.includes(inPath) || body.includes(inBody)) && listener();
+    const observe = (/** @type {string} */ path, /** @type {string} */ body) =>
+      (path.includes(inPath) || body.includes(inBody)) && listener();
     this.#transport.writeObservers.add(observe);
     signal.addEventListener("abort", () => this.#transport.writeObservers.delete(observe));
   }
 
-  gcounter = (key) => new GrowingCounter(this.#transport, "gcounter", key, () => 0);
-  pncounter = (key) => new Counter(this.#transport, "pncounter", key, () => 0);
-  bcounter = (key) => new BoundedCounter(this.#transport, "bcounter", key, () => 0);
-  lexcounter = (key) => new Counter(this.#transport, "lexcounter", key, () => 0);
-  gset = (key) => new GrowingSet(this.#transport, "gset", key, () => []);
-  orset = (key) => new ElementSet(this.#transport, "orset", key, () => []);
-  rwset = (key) => new ElementSet(this.#transport, "rwset", key, () => []);
-  twopset = (key) => new ElementSet(this.#transport, "twopset", key, () => []);
-  lwwregister = (key) => new Register(this.#transport, "lwwregister", key, () => null);
-  mvregister = (key) => new Register(this.#transport, "mvregister", key, () => []);
-  maxregister = (key) => new Register(this.#transport, "maxregister", key, () => null);
-  minregister = (key) => new Register(this.#transport, "minregister", key, () => null);
-  ivar = (key) => new Register(this.#transport, "ivar", key, () => null);
-  ewflag = (key) => new Flag(this.#transport, "ewflag", key, () => false);
-  dwflag = (key) => new Flag(this.#transport, "dwflag", key, () => false);
-  map = (key) => new FieldMap(this.#transport, "map", key, () => ({}));
-  pair = (key) => new Pair(this.#transport, "pair", key, () => ({}));
-  view = (name) => new View(this.#transport, "views", name);
-  trigger = (name) => new Trigger(this.#transport, "triggers", name);
-  limiter = (name, options) => new Limiter(this, name, options);
+  gcounter = (/** @type {string} */ key) => new GrowingCounter(this.#transport, "gcounter", key, () => 0);
+  pncounter = (/** @type {string} */ key) => new Counter(this.#transport, "pncounter", key, () => 0);
+  bcounter = (/** @type {string} */ key) => new BoundedCounter(this.#transport, "bcounter", key, () => 0);
+  lexcounter = (/** @type {string} */ key) => new Counter(this.#transport, "lexcounter", key, () => 0);
+  gset = (/** @type {string} */ key) => new GrowingSet(this.#transport, "gset", key, () => []);
+  orset = (/** @type {string} */ key) => new ElementSet(this.#transport, "orset", key, () => []);
+  rwset = (/** @type {string} */ key) => new ElementSet(this.#transport, "rwset", key, () => []);
+  twopset = (/** @type {string} */ key) => new ElementSet(this.#transport, "twopset", key, () => []);
+  lwwregister = (/** @type {string} */ key) => new Register(this.#transport, "lwwregister", key, () => null);
+  mvregister = (/** @type {string} */ key) => new Register(this.#transport, "mvregister", key, () => []);
+  maxregister = (/** @type {string} */ key) => new Register(this.#transport, "maxregister", key, () => null);
+  minregister = (/** @type {string} */ key) => new Register(this.#transport, "minregister", key, () => null);
+  ivar = (/** @type {string} */ key) => new Register(this.#transport, "ivar", key, () => null);
+  ewflag = (/** @type {string} */ key) => new Flag(this.#transport, "ewflag", key, () => false);
+  dwflag = (/** @type {string} */ key) => new Flag(this.#transport, "dwflag", key, () => false);
+  map = (/** @type {string} */ key) => new FieldMap(this.#transport, "map", key, () => ({}));
+  pair = (/** @type {string} */ key) => new Pair(this.#transport, "pair", key, () => ({}));
+  view = (/** @type {string} */ name) => new View(this.#transport, "views", name);
+  trigger = (/** @type {string} */ name) => new Trigger(this.#transport, "triggers", name);
+  limiter = (/** @type {string} */ name, /** @type {import("../index.js").LimiterOptions} */ options) =>
+    new Limiter(this, name, options);
 
-  async batch(operations, options = {}) {
+  async batch(/** @type {unknown[]} */ operations, /** @type {Options & {changed?: boolean}} */ options = {}) {
     checkOptions(options, [...WRITE_OPTIONS, "changed"]);
     if (!Array.isArray(operations)) throw new TypeError("a batch must be an array of operations");
     const prefer = options.changed && "return=representation";
@@ -107,92 +116,103 @@ export class Dayfly {
     return (await this.#transport.send(request, options)).json;
   }
 
-  async read(keys, options = {}) {
+  async read(/** @type {Key[]} */ keys, /** @type {Options} */ options = {}) {
     checkOptions(options, READ_OPTIONS);
     if (!Array.isArray(keys)) throw new TypeError("read takes an array of handles or of {type, key}");
     const body = keys.map(({ type, key }) => ({ type, key }));
     const claims = distinct(body.map(({ key }) => ({ key, mode: READ })));
     const { json, headers } = await this.#transport.send({ method: "POST", path: "/v1/read", body, claims }, options);
     const result = {
-      values: json.values.map(({ value }) => value),
+      values: json.values.map((/** @type {{value: unknown}} */ entry) => entry.value),
       observed: headers.get("dayfly-context") ?? undefined,
     };
     if (!options[WITH_DEADLINES]) return result;
-    const deadlines = json.values.map((entry) => entry.expires_at);
+    const deadlines = json.values.map((/** @type {{expires_at?: number}} */ entry) => entry.expires_at);
     return { ...result, deadlines, isFresh: headers.get(FRESH_HEADER) === "true" };
   }
 
-  page(filter, options) {
+  page(/** @type {Query | undefined} */ filter, /** @type {Options | undefined} */ options) {
     return this.#get("/v1/data", filter, options);
   }
 
-  list(filter, options) {
+  list(/** @type {Query | undefined} */ filter, /** @type {Options | undefined} */ options) {
     return this.#pages("/v1/data", "values", filter, options);
   }
 
-  keyPage(filter, options) {
+  keyPage(/** @type {Query | undefined} */ filter, /** @type {Options | undefined} */ options) {
     return this.#get("/v1/keys", filter, options);
   }
 
-  keys(filter, options) {
+  keys(/** @type {Query | undefined} */ filter, /** @type {Options | undefined} */ options) {
     return this.#pages("/v1/keys", "keys", filter, options);
   }
 
-  views(filter, options) {
+  views(/** @type {Query | undefined} */ filter, /** @type {Options | undefined} */ options) {
     return this.#pages("/v1/views", "views", filter, options);
   }
 
-  triggers(filter, options) {
+  triggers(/** @type {Query | undefined} */ filter, /** @type {Options | undefined} */ options) {
     return this.#pages("/v1/triggers", "triggers", filter, options);
   }
 
-  async count(filter, options) {
+  async count(/** @type {Query | undefined} */ filter, /** @type {Options | undefined} */ options) {
     return (await this.page({ ...filter, count: true }, options)).count;
   }
 
+  /**
+   * @param {string} key
+   * @param {Query | undefined} filter
+   * @param {Options | undefined} options
+   */
   async rank(key, filter, options) {
     return toStanding(await this.page({ ...filter, rank: rankedName(key) }, options));
   }
 
-  watchRank(key, filter, options = {}) {
+  watchRank(/** @type {string} */ key, /** @type {Query | undefined} */ filter, /** @type {Options} */ options = {}) {
     checkOptions(options, WATCH_OPTIONS);
     return watch(this.#transport, `/v1/data${query({ ...filter, rank: rankedName(key) })}`, options, toStanding);
   }
 
-  watch(filter = {}, options = {}) {
+  watch(/** @type {Query} */ filter = {}, /** @type {Options} */ options = {}) {
     checkOptions(options, WATCH_OPTIONS);
     return watch(this.#transport, `/v1/data${query(filter)}`, options, (page) => page);
   }
 
-  export(filter, options) {
+  export(/** @type {Query | undefined} */ filter, /** @type {Options | undefined} */ options) {
     return this.#pages("/v1/export", "lines", filter, options);
   }
 
-  import(lines, options = {}) {
+  import(/** @type {Iterable<string> | AsyncIterable<string>} */ lines, /** @type {Options} */ options = {}) {
     return importLines(this.#transport, lines, options);
   }
 
-  async save(options = {}) {
+  async save(/** @type {Options} */ options = {}) {
     checkOptions(options, CALL_OPTIONS);
     const { json } = await this.#transport.send({ method: "POST", path: "/v1/save" }, options);
     return json.saved;
   }
 
-  async members(options) {
+  async members(/** @type {Options | undefined} */ options) {
     const members = [];
     for await (const member of this.#pages("/v1/members", "members", {}, options)) members.push(member);
     return members;
   }
 
-  watchMembers(options = {}) {
+  watchMembers(/** @type {Options} */ options = {}) {
     checkOptions(options, WATCH_OPTIONS);
     return watch(this.#transport, "/v1/members?limit=10000", options, ({ members }) => members);
   }
 
-  status(options) {
+  status(/** @type {Options | undefined} */ options) {
     return this.#get("/v1/status", {}, options);
   }
 
+  /**
+   * @param {string} path
+   * @param {string} name
+   * @param {Query | undefined} filter
+   * @param {Options | undefined} options
+   */
   async *#pages(path, name, filter, options) {
     do {
       const page = await this.#get(path, filter, options);
@@ -201,14 +221,14 @@ export class Dayfly {
     } while (filter.after);
   }
 
-  async #get(path, filter = {}, options = {}) {
+  async #get(/** @type {string} */ path, /** @type {Query} */ filter = {}, /** @type {Options} */ options = {}) {
     checkOptions(options, isDataPath(path) ? READ_OPTIONS : CALL_OPTIONS);
     // Status and membership are most useful when a replica lags, so these requests do not wait for
     // the session's writes.
     const admin = path === "/v1/status" || path === "/v1/members";
     const { json } = await this.#transport.send({ path: path + query(filter), admin }, options);
-    for (const entry of json.values?.filter((it) => it.too_large) ?? []) {
-      entry.value = await this[entry.type](entry.key).get(options);
+    for (const entry of json.values?.filter((/** @type {{too_large?: boolean}} */ it) => it.too_large) ?? []) {
+      entry.value = await this[/** @type {import("../index.js").Type} */ (entry.type)](entry.key).get(options);
       delete entry.too_large;
     }
     return json;

@@ -8,7 +8,11 @@ export class DayflyError extends Error {
   /** @type {string | undefined} */
   idempotencyKey;
 
-  /** @param {{status?: number, cause?: unknown}} details */
+  /**
+   * @param {string} code
+   * @param {string} message
+   * @param {{status?: number, cause?: unknown}} details
+   */
   constructor(code, message, details = {}) {
     super(message, details);
     this.code = code;
@@ -18,7 +22,7 @@ export class DayflyError extends Error {
 brand(DayflyError, "DayflyError");
 
 /** Builds an error from a response, which may come from a proxy or platform rather than Dayfly. */
-export function errorOf(url, status, text) {
+export function errorOf(/** @type {string} */ url, /** @type {number} */ status, /** @type {string} */ text) {
   try {
     const { code, message } = JSON.parse(text).error;
     if (typeof code === "string") return new DayflyError(code, message, { status });
@@ -37,7 +41,7 @@ export function isControlFlow(/** @type {any} */ thrown) {
 }
 
 /** Rejects unknown options, so that a misspelling such as `expires_in` is not silently ignored. */
-export function checkOptions(options, names) {
+export function checkOptions(/** @type {any} */ options, /** @type {string[]} */ names) {
   if (typeof options !== "object" || options === null) throw new TypeError("options must be an object");
   for (const name of Object.keys(options)) {
     const value = options[name];

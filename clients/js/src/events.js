@@ -10,7 +10,7 @@ export class EventParser {
   #id = "";
 
   /** Returns the events that these bytes complete. */
-  push(bytes) {
+  push(/** @type {Uint8Array} */ bytes) {
     const text = this.#decoder.decode(bytes, { stream: true });
     if (text === "") return [];
     const lines = text.slice(this.#endedWithCr && text[0] === "\n" ? 1 : 0).split(/\r\n|\r|\n/);

@@ -21,7 +21,7 @@ import { aborted, Deadline, timing } from "./time.js";
  * @property {undefined} [retry]
  * @property {import("./http.js").ReplyHeaders} headers
  * @property {any} [json] Absent for a missing key.
- * @property {ReadableStream<Uint8Array>} [stream]
+ * @property {any} [stream] A `ReadableStream`, or the part of it that a local replica has.
  * @property {number} [bytes]
  * @property {number} [index] That of the URL that has responded.
  *

@@ -11,6 +11,8 @@ import { FixedWindow, total } from "./windows.js";
 
 /**
  * @typedef {import("../index.js").Dayfly} Dayfly
+ * @typedef {import("./express-sessions.js").SessionData} SessionData
+ * @typedef {{sessionID: string, session: SessionData}} SessionRequest
  * @typedef {(error: unknown, result?: any) => void} Callback
  */
 
@@ -25,15 +27,26 @@ export function sessionStore(expressSession, db, options = {}) {
   }
   const sessions = new ExpressSessions(db, options);
   class DayflySessionStore extends expressSession.Store {
-    #generate;
+    /** @type {(request: SessionRequest) => void} */
+    #generate = () => {};
 
-    get = (id, callback) => report(sessions.get(id), callback);
-    set = (id, session, callback) => report(sessions.set(id, session), callback);
-    touch = (id, session, callback) => report(sessions.touch(id, session), callback);
-    destroy = (id, callback) => report(sessions.destroy(id), callback);
-    all = (callback) => report(sessions.all(), callback);
-    length = (callback) => report(sessions.length(), callback);
-    clear = (callback) => report(sessions.clear(), callback);
+    get = (/** @type {string} */ id, /** @type {Callback | undefined} */ callback) =>
+      report(sessions.get(id), callback);
+    set = (
+      /** @type {string} */ id,
+      /** @type {SessionData} */ session,
+      /** @type {Callback | undefined} */ callback,
+    ) => report(sessions.set(id, session), callback);
+    touch = (
+      /** @type {string} */ id,
+      /** @type {SessionData} */ session,
+      /** @type {Callback | undefined} */ callback,
+    ) => report(sessions.touch(id, session), callback);
+    destroy = (/** @type {string} */ id, /** @type {Callback | undefined} */ callback) =>
+      report(sessions.destroy(id), callback);
+    all = (/** @type {Callback | undefined} */ callback) => report(sessions.all(), callback);
+    length = (/** @type {Callback | undefined} */ callback) => report(sessions.length(), callback);
+    clear = (/** @type {Callback | undefined} */ callback) => report(sessions.clear(), callback);
 
     /** express-session assigns this, and calls it for a request whose session was not found. */
     set generate(generate) {
@@ -41,7 +54,7 @@ export function sessionStore(expressSession, db, options = {}) {
     }
 
     get generate() {
-      return (request) => {
+      return (/** @type {SessionRequest} */ request) => {
         this.#generate(request);
         sessions.track(request.sessionID, request.session, { isUnsaved: true, isLogin: true });
         saveBeforeResponse(request, sessions);
@@ -49,7 +62,7 @@ export function sessionStore(expressSession, db, options = {}) {
     }
 
     /** Ending the former session is the first write of a login, so it fails early in an outage. */
-    regenerate(request, callback) {
+    regenerate(/** @type {SessionRequest} */ request, /** @type {Callback | undefined} */ callback) {
       report(sessions.destroy(request.sessionID, true), (error) => {
         // Even then the id changes, because a caller may ignore the error and store the user.
         this.generate(request);
@@ -58,7 +71,7 @@ export function sessionStore(expressSession, db, options = {}) {
       });
     }
 
-    createSession(request, data) {
+    createSession(/** @type {SessionRequest} */ request, /** @type {SessionData} */ data) {
       const session = sessions.track(request.sessionID, super.createSession(request, data));
       saveBeforeResponse(request, sessions);
       clearCookieAtLogout(request);
@@ -83,7 +96,10 @@ export function rateLimitStore(db, options = {}) {
     if (!(windowMs > 0)) throw new TypeError("pass the store to rateLimit() first, with a windowMs above 0");
     return new HoldingWindow(db, new FixedWindow(db, keyFor(prefix, id), windowMs));
   };
-  const toHits = (slots) => ({ totalHits: total(slots), resetTime: new Date(slots.at(-1).endsAt) });
+  const toHits = (/** @type {import("./windows.js").Slot[]} */ slots) => ({
+    totalHits: total(slots),
+    resetTime: new Date(slots[slots.length - 1].endsAt),
+  });
   return {
     prefix,
     localKeys: false,

@@ -30,7 +30,7 @@ export class FlagSource {
   #stop;
   /** @type {FlagStatus} */
   #status = "ready";
-  /** @type {Map<string, string> | undefined} The text of each flag, by its name. */
+  /** @type {Map<string, string | undefined> | undefined} The text of each flag, by its name. */
   #listed;
   /** @type {Map<string, string | undefined>} The results of the reads since that listing. */
   #lastRead = new Map();
@@ -49,14 +49,17 @@ export class FlagSource {
    * @param {FlagListener} listener
    */
   constructor(db, prefix, read, listener) {
-    [this.#db, this.#prefix, this.#read, this.#listener] = [db, prefix, read, listener];
+    this.#db = db;
+    this.#prefix = prefix;
+    this.#read = read;
+    this.#listener = listener;
   }
 
   /** Lists the flags and starts to watch. Rejects if the listing fails, but keeps trying. */
   async start(/** @type {boolean} */ mayServeWatch) {
     this.stop();
     const { signal } = (this.#stop = new AbortController());
-    if (mayServeWatch) this.#db[ON_WRITE](this.#prefix, () => (this.#verified = new Set()), signal);
+    if (mayServeWatch) Reflect.get(this.#db, ON_WRITE)(this.#prefix, () => (this.#verified = new Set()), signal);
     const failure = await this.#list(signal).then(
       (entries) => void (this.#listed = this.#texts(entries)),
       (error) => (signal.aborted ? undefined : error),
@@ -159,7 +162,7 @@ export class FlagSource {
 
   /** A loss is reported once per session, and the application must be the one to see it. */
   #sessionless() {
-    return /** @type {import("../index.js").Dayfly} */ (this.#db[WITHOUT_SESSION]?.() ?? this.#db);
+    return /** @type {import("../index.js").Dayfly} */ (Reflect.get(this.#db, WITHOUT_SESSION)?.() ?? this.#db);
   }
 
   async #list(/** @type {AbortSignal} */ signal) {

@@ -11,6 +11,13 @@ import { watch, WATCH_OPTIONS } from "./watch.js";
 
 /**
  * @typedef {import("./policy.js").Options} Options
+ * @typedef {import("./transport.js").Transport} Transport
+ * @typedef {import("./transport.js").Query} Query
+ * @typedef {Options & import("../index.js").Expiry & {minimal?: boolean}} UpdateOptions
+ * @typedef {Options & import("../index.js").Paging} PageOptions
+ * @typedef {Options & import("../index.js").Ordered} RankOptions
+ * @typedef {import("../index.js").Numeric} Numeric
+ * @typedef {{value?: any, next?: string}} ValueBody The body of a response with a value.
  * @typedef {Record<string, any>} Wire An operation in the format of the HTTP API.
  */
 
@@ -26,7 +33,13 @@ class Handle {
   #path;
   #empty;
 
-  /** `empty` returns the value to report for a missing key. An internal handle needs no bound methods. */
+  /**
+   * `empty` returns the value to report for a missing key. An internal handle needs no bound methods.
+   * @param {Transport} transport
+   * @param {string} type
+   * @param {string} key
+   * @param {() => unknown} empty
+   */
   constructor(transport, type, key, empty, isInternal = false) {
     this.type = type;
     this.key = key;
@@ -36,27 +49,27 @@ class Handle {
     if (!isInternal) bindMethods(this);
   }
 
-  async get(options) {
+  async get(/** @type {Options | undefined} */ options) {
     const local = options === undefined ? this.#transport.readLocally(this.#path, this.key) : undefined;
     return this.#value((local ?? (await this._ask({}, options))).json);
   }
 
-  async read(options = {}) {
+  async read(/** @type {Options} */ options = {}) {
     const { json, headers } = await this._ask({}, options);
-    const observed = headers.get("dayfly-context") ?? (json ? undefined : NOTHING_OBSERVED);
+    const observed = headers?.get("dayfly-context") ?? (json ? undefined : NOTHING_OBSERVED);
     const reading = { value: this.#value(json), exists: json !== undefined, expiresAt: json?.expires_at, observed };
     return json?.locked ? { ...reading, locked: json.locked } : reading;
   }
 
-  async until(value, options) {
+  async until(/** @type {unknown} */ value, /** @type {Options | undefined} */ options) {
     return this.#value((await this._ask({ until: stringify(value) }, options)).json);
   }
 
-  watch(options) {
-    return this._watch({}, (json) => this.#value(json), options);
+  watch(/** @type {Options | undefined} */ options) {
+    return this._watch({}, (/** @type {ValueBody | undefined} */ json) => this.#value(json), options);
   }
 
-  async delete(options = {}) {
+  async delete(/** @type {Options} */ options = {}) {
     checkOptions(options, WRITE_OPTIONS);
     await this.#transport.send(
       { method: "DELETE", path: this.#path, write: true, claims: [{ key: this.key }] },
@@ -64,15 +77,15 @@ class Handle {
     );
   }
 
-  expire(options) {
+  expire(/** @type {UpdateOptions | undefined} */ options) {
     return this._expire(true, options);
   }
 
-  async ttls(options = {}) {
+  async ttls(/** @type {Options} */ options = {}) {
     checkOptions(options, READ_OPTIONS);
     return this.#asOneRead(options, async (step) => {
       const ttls = [];
-      for (let after = ""; after !== undefined;) {
+      for (let /** @type {string | undefined} */ after = ""; after !== undefined;) {
         const { json } = await this._ask({ ttls: true, after }, step);
         for (const { expires_at: expiresAt, ...item } of json?.ttls ?? []) ttls.push({ ...item, expiresAt });
         after = json?.next ?? undefined;
@@ -82,23 +95,28 @@ class Handle {
   }
 
   /** `target` is true for the whole key, or an array of elements or field names. */
-  async _expire(target, options) {
+  async _expire(/** @type {true | unknown[]} */ target, /** @type {UpdateOptions | undefined} */ options) {
     if (options?.expiresIn === undefined && options?.expiresAt === undefined) {
       throw new TypeError("expire needs the option expiresIn or expiresAt, as in {expiresIn: 60}");
     }
     return (await this._post("expire", target, options)).json?.exists;
   }
 
+  /**
+   * @param {Query} parameters
+   * @param {(json: any) => unknown} pick
+   * @param {Options} options
+   */
   _watch(parameters, pick, options = {}) {
     checkOptions(options, WATCH_OPTIONS);
     return watch(this.#transport, this.#path + query(parameters), options, pick);
   }
 
-  _page(json) {
+  _page(/** @type {ValueBody | undefined} */ json) {
     return { value: this.#value(json), next: json?.next };
   }
 
-  _ask(parameters, options = {}) {
+  _ask(/** @type {Query} */ parameters, /** @type {Options} */ options = {}) {
     checkOptions(options, "until" in parameters ? CALL_OPTIONS : READ_OPTIONS);
     const read = (/** @type {Options} */ step) => readWhole(this.#transport, this.#path, parameters, step);
     return "until" in parameters ? read(options) : this.#asOneRead(options, read);
@@ -117,7 +135,7 @@ class Handle {
   }
 
   /** Sends an operation, and returns the response. */
-  _post(operation, argument, options) {
+  _post(/** @type {string} */ operation, /** @type {unknown} */ argument, /** @type {UpdateOptions} */ options) {
     checkOptions(options, UPDATE_OPTIONS);
     if (argument === undefined) throw new TypeError(`${operation} needs a value`);
     const wire = ttlToWire(options);
@@ -126,17 +144,17 @@ class Handle {
   }
 
   /** Sends an operation in the format of the HTTP API, with options that have been checked. */
-  _send(body, options) {
+  _send(/** @type {Wire} */ body, /** @type {UpdateOptions} */ options) {
     const prefer = options.minimal && "return=minimal";
     const claims = [{ key: this.key, mode: modeOf(this.type, body) }];
-    const readRest = (/** @type {any} */ json) => this.#readRest(json, options);
+    const readRest = (/** @type {ValueBody} */ json) => this.#readRest(json, options);
     return this.#transport.send(
       { method: "POST", path: this.#path, body, write: true, prefer, claims, readRest },
       options,
     );
   }
 
-  async #readRest(/** @type {any} */ json, /** @type {Options} */ { signal, deadlineMs }) {
+  async #readRest(/** @type {ValueBody} */ json, /** @type {Options} */ { signal, deadlineMs }) {
     try {
       await readRest(this.#transport, this.#path, json, {}, { signal, deadlineMs, fresh: false });
     } catch (cause) {
@@ -145,54 +163,59 @@ class Handle {
     }
   }
 
+  /**
+   * @param {string} operation
+   * @param {unknown} argument
+   * @param {UpdateOptions} options
+   */
   async _write(operation, argument, options = {}) {
     const { json } = await this._post(operation, argument, options);
     return options.minimal ? undefined : this.#value(json);
   }
 
-  #value(json) {
+  #value(/** @type {ValueBody | undefined} */ json) {
     return json?.value ?? this.#empty();
   }
 }
 
 export class GrowingCounter extends Handle {
-  increment(amount, options) {
+  increment(/** @type {Numeric | undefined} */ amount, /** @type {UpdateOptions | undefined} */ options) {
     return this._write("increment", amount === undefined ? 1 : amount, options);
   }
 }
 
 export class Counter extends GrowingCounter {
-  decrement(amount, options) {
+  decrement(/** @type {Numeric | undefined} */ amount, /** @type {UpdateOptions | undefined} */ options) {
     return this._write("decrement", amount === undefined ? 1 : amount, options);
   }
 }
 
 export class BoundedCounter extends Counter {
-  unlock(options) {
+  unlock(/** @type {UpdateOptions | undefined} */ options) {
     return this._write("unlock", true, options);
   }
 }
 
 /** A set, map or pair. These reads work on values of any size. */
 class Collection extends Handle {
-  async size(options) {
+  async size(/** @type {Options | undefined} */ options) {
     return (await this._ask({ size: true }, options)).json.size;
   }
 
-  async has(item, options) {
+  async has(/** @type {unknown} */ item, /** @type {Options | undefined} */ options) {
     return (await this.hasEach([item], options))[0];
   }
 
-  async hasEach(items, options) {
+  async hasEach(/** @type {unknown[]} */ items, /** @type {Options | undefined} */ options) {
     return (await this._ask({ contains: stringify(items) }, options)).json.contains;
   }
 
-  async page(options = {}) {
+  async page(/** @type {PageOptions} */ options = {}) {
     const { limit = PAGE_SIZE, after, ...rest } = options;
     return this._page((await this._ask({ limit, after }, rest)).json);
   }
 
-  async *pages(options = {}) {
+  async *pages(/** @type {PageOptions} */ options = {}) {
     do {
       const { value, next } = await this.page(options);
       if (Object.keys(value).length > 0) yield value;
@@ -200,92 +223,92 @@ class Collection extends Handle {
     } while (options.after);
   }
 
-  expireItems(items, options) {
+  expireItems(/** @type {unknown[]} */ items, /** @type {UpdateOptions | undefined} */ options) {
     return this._expire(items, options);
   }
 
-  watchSize(options) {
+  watchSize(/** @type {Options | undefined} */ options) {
     return this._watch({ size: true }, ({ size }) => size, options);
   }
 
-  watchHas(item, options) {
+  watchHas(/** @type {unknown} */ item, /** @type {Options | undefined} */ options) {
     return this._watch({ contains: stringify([item]) }, ({ contains }) => contains[0], options);
   }
 
-  watchPage(options = {}) {
+  watchPage(/** @type {PageOptions} */ options = {}) {
     const { limit = PAGE_SIZE, after, ...rest } = options;
-    return this._watch({ limit, after }, (json) => this._page(json), rest);
+    return this._watch({ limit, after }, (/** @type {ValueBody | undefined} */ json) => this._page(json), rest);
   }
 }
 
 export class GrowingSet extends Collection {
-  add(elements, options) {
+  add(/** @type {unknown[]} */ elements, /** @type {UpdateOptions | undefined} */ options) {
     return this._write("add", elements, options);
   }
 }
 
 export class ElementSet extends GrowingSet {
-  remove(elements, options) {
+  remove(/** @type {unknown[]} */ elements, /** @type {UpdateOptions | undefined} */ options) {
     return this._write("remove", elements, options);
   }
 }
 
 export class Register extends Handle {
-  set(value, options) {
+  set(/** @type {unknown} */ value, /** @type {UpdateOptions | undefined} */ options) {
     return this._write("set", value, options);
   }
 }
 
 export class Flag extends Handle {
-  enable(options) {
+  enable(/** @type {UpdateOptions | undefined} */ options) {
     return this._write("enable", true, options);
   }
 
-  disable(options) {
+  disable(/** @type {UpdateOptions | undefined} */ options) {
     return this._write("disable", true, options);
   }
 }
 
 export class FieldMap extends Collection {
-  update(fields, options) {
+  update(/** @type {unknown} */ fields, /** @type {UpdateOptions | undefined} */ options) {
     return this._write("update", fields, options);
   }
 
-  remove(names, options) {
+  remove(/** @type {string[]} */ names, /** @type {UpdateOptions | undefined} */ options) {
     return this._write("remove", names, options);
   }
 
-  async fields(names, options) {
+  async fields(/** @type {string[]} */ names, /** @type {Options | undefined} */ options) {
     return (await this._ask({ fields: stringify(names) }, options)).json?.value ?? {};
   }
 
-  async top(count, options = {}) {
+  async top(/** @type {number} */ count, /** @type {RankOptions} */ options = {}) {
     const { order, ...rest } = options;
     return (await this._ask({ top: String(count), order }, rest)).json?.top ?? [];
   }
 
-  async rank(field, options = {}) {
+  async rank(/** @type {string} */ field, /** @type {RankOptions} */ options = {}) {
     const { order, ...rest } = options;
     return toStanding((await this._ask({ rank: rankedName(field), order }, rest)).json);
   }
 
-  watchTop(count, options = {}) {
+  watchTop(/** @type {number} */ count, /** @type {RankOptions} */ options = {}) {
     const { order, ...rest } = options;
     return this._watch({ top: String(count), order }, ({ top }) => top, rest);
   }
 
-  watchRank(field, options = {}) {
+  watchRank(/** @type {string} */ field, /** @type {RankOptions} */ options = {}) {
     const { order, ...rest } = options;
     return this._watch({ rank: rankedName(field), order }, toStanding, rest);
   }
 }
 
 export class Pair extends Collection {
-  fst(operation, options) {
+  fst(/** @type {unknown} */ operation, /** @type {UpdateOptions | undefined} */ options) {
     return this._write("fst", operation, options);
   }
 
-  snd(operation, options) {
+  snd(/** @type {unknown} */ operation, /** @type {UpdateOptions | undefined} */ options) {
     return this._write("snd", operation, options);
   }
 }
@@ -293,14 +316,14 @@ export class Pair extends Collection {
 /**
  * Converts an operation to the JSON format of the HTTP API. Other validation is left to the server.
  */
-export function toWire(operation) {
+export function toWire(/** @type {unknown} */ operation) {
   if (!isObject(operation)) throw new TypeError("an operation must be an object");
   const { expiresIn, expiresAt, ttlIfNone, ...rest } = operation;
   return finishWire(Object.assign(ttlToWire({ expiresIn, expiresAt }), rest), ttlIfNone);
 }
 
 /** @returns {Record<string, any>} */
-function ttlToWire({ expiresIn, expiresAt }) {
+function ttlToWire(/** @type {import("../index.js").Expiry} */ { expiresIn, expiresAt }) {
   return { expires_in: expiresIn, expires_at: expiresAt instanceof Date ? expiresAt.getTime() : expiresAt };
 }
 
@@ -332,6 +355,7 @@ export function toStanding({ rank, score, of }) {
   return rank === null ? null : { rank, score, of };
 }
 
-export function isObject(value) {
+/** @returns {value is Record<string, any>} */
+export function isObject(/** @type {unknown} */ value) {
   return typeof value === "object" && Object.prototype.toString.call(value) === "[object Object]";
 }

@@ -16,6 +16,7 @@ import { acceptsCacheOption, isFetchUnconfigured } from "./platform.js";
  * @typedef {{get(name: string): string | null, has(name: string): boolean}} ReplyHeaders
  * @typedef {{status: number, headers: ReplyHeaders, text?: string, json?: any, stream?: any}} Reply
  * It has one of `text`, `json` and `stream`, or none without a body.
+ * @typedef {(url: string, init: RequestInit) => Promise<Response>} Fetch
  * @typedef {(url: string, request: Request, cancellation: Cancellation) => Promise<Reply>} Send
  */
 
@@ -39,7 +40,7 @@ export class Cancellation {
  * @param {string} url
  * @param {Request} request
  * @param {Cancellation} cancellation
- * @param {typeof globalThis.fetch | undefined} ownFetch
+ * @param {Fetch | undefined} ownFetch
  */
 export function sendHttp(url, request, cancellation, ownFetch) {
   const connections = ownFetch || request.stream || !isFetchUnconfigured() ? undefined : Connections.to(url);
@@ -47,7 +48,7 @@ export function sendHttp(url, request, cancellation, ownFetch) {
   return sendWithFetch(ownFetch ?? globalThis.fetch, url, request, cancellation);
 }
 
-/** @type {(fetch: typeof globalThis.fetch, ...rest: Parameters<Send>) => Promise<Reply>} */
+/** @type {(fetch: Fetch, ...rest: Parameters<Send>) => Promise<Reply>} */
 async function sendWithFetch(fetch, url, { method, path, headers, body, stream }, cancellation) {
   // An embedded engine may lack AbortController.
   const controller = globalThis.AbortController ? new AbortController() : undefined;
@@ -74,7 +75,7 @@ function sendWithNode(connections, { method, path, headers, body, lane = "read" 
     const fail = (/** @type {Error} */ cause) => reject(new TypeError("the request failed", { cause }));
     const { http, url } = connections;
     // With a string as the body, Node would encode the headers as UTF-8 too, and not as Latin-1.
-    const bytes = body === undefined ? undefined : globalThis["Buffer"].from(body);
+    const bytes = body === undefined ? undefined : Reflect.get(globalThis, "Buffer").from(body);
     const options = {
       host: url.hostname.replace(/^\[|\]$/g, ""),
       port: url.port,

@@ -14,7 +14,7 @@ const DEPTH_MAX = 64;
 
 /** A number that preserves its exact JSON text. In a set, `1.0` and `1` are distinct elements. */
 export class JsonNumber {
-  constructor(text) {
+  constructor(/** @type {string} */ text) {
     if (!NUMBER.test(text)) throw new TypeError(`${text} is not a JSON number`);
     this.text = String(text);
   }
@@ -25,13 +25,13 @@ export class JsonNumber {
 }
 brand(JsonNumber, "JsonNumber");
 
-export function parse(text, { exactNumbers = false } = {}) {
+export function parse(/** @type {string} */ text, { exactNumbers = false } = {}) {
   // This also checks the syntax, so the code below sees only valid JSON.
   const rounded = JSON.parse(text);
   if (!exactNumbers && !hasLongNumber(text)) return rounded;
-  const tokens = text.match(TOKENS);
+  const tokens = text.match(TOKENS) ?? [];
   let at = 0;
-  const until = (end, read) => {
+  const until = (/** @type {string} */ end, /** @type {() => any} */ read) => {
     const items = [];
     while (tokens[at] !== end) items.push(read());
     at++;
@@ -56,7 +56,7 @@ function hasLongNumber(/** @type {string} */ text) {
 }
 
 /** Serializes a value. Throws on values that `JSON.stringify` would turn into `null` or `{}`. */
-export function stringify(value) {
+export function stringify(/** @type {any} */ value) {
   return write(value, 0);
 }
 
@@ -65,7 +65,8 @@ export function quote(/** @type {string} */ text) {
   return UNESCAPED.test(text) ? `"${text}"` : JSON.stringify(text);
 }
 
-function write(value, depth) {
+/** @returns {string} */
+function write(/** @type {any} */ value, /** @type {number} */ depth) {
   if (depth > DEPTH_MAX) throw new TypeError(`the value is cyclic or nested more than ${DEPTH_MAX} levels deep`);
   if (typeof value === "string") return quote(value);
   if (value === null || typeof value === "boolean" || Number.isFinite(value)) return `${value}`;

@@ -123,8 +123,10 @@ export class KeyvDayfly {
 
   async #clear() {
     const filter = /** @type {const} */ ({ prefix: this.#scope(), type: "lwwregister", limit: KEYS_PER_REQUEST });
+    /** @type {string | undefined} */
     let after;
     do {
+      /** @type {import("../index.js").Page} */
       const { values, next } = await this.#db.page({ ...filter, after }, this.#read);
       await this.#delete(values.map(({ key }) => key));
       after = next;

@@ -44,12 +44,13 @@ export class Limiter {
     checkPositive("windowMs", windowMs);
     this.#limit = limit;
     this.#isFixed = algorithm === "fixed";
-    this.#isFresh = db[FRESH];
+    this.#isFresh = Reflect.get(db, FRESH);
     this.#fullUntil = fullKeysByClient.get(db) ?? new Map();
     fullKeysByClient.set(db, this.#fullUntil);
+    const client = /** @type {import("../index.js").Dayfly} */ (db);
     this.#window = (/** @type {string} */ id) => {
       if (typeof id !== "string") throw new TypeError(`the id to limit must be a string, not ${typeof id}`);
-      return new HoldingWindow(db, new WINDOWS[algorithm](db, keyFor(`${name}/`, id), windowMs));
+      return new HoldingWindow(db, new WINDOWS[algorithm](client, keyFor(`${name}/`, id), windowMs));
     };
     bindMethods(this);
   }

@@ -4,7 +4,7 @@
 export const LOCAL = Symbol("local");
 
 /**
- * @typedef {{status: number, headers: {get(name: string): string | null}, body: string}} LocalResponse
+ * @typedef {{status: number, headers: import("./http.js").ReplyHeaders, body: string}} LocalResponse
  *
  * @typedef {object} Local A replica in the client's process.
  * @property {(request: import("./http.js").Request, cancellation: import("./http.js").Cancellation) =>
@@ -16,7 +16,7 @@ export const LOCAL = Symbol("local");
  *   {json?: any} | undefined} cached
  *   Serves the value of a key, from a cache if it is unchanged, or returns undefined.
  * @property {() => number} timeLeftMs The time until a function's deadline, or Infinity.
- * @property {() => Error | undefined} closedError Returns a new error once the replica is closed.
+ * @property {() => import("./error.js").DayflyError | undefined} closedError Returns a new error once the replica is closed.
  * @property {boolean} mayFreeze Whether the process may be frozen once its handler has returned.
  * @property {() => Promise<void> | undefined} whenUnblocked Set by the client; see `Order`.
  * @property {(isFailure: boolean) => void} onClose Set by the client.

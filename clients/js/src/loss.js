@@ -15,7 +15,7 @@ const SURVEY_TIMEOUT_MS = 2000;
 const MEMBER_PROBES_MAX = 64;
 
 /**
- * @typedef {{error?: {code: string, status?: number}, headers?: Headers, json?: any, isDown?: boolean}} Result
+ * @typedef {import("./exchanges.js").Result & {json?: any, isDown?: boolean}} Result
  * @typedef {(url: string, path: string, headers: Record<string, string>, limitMs: number,
  *   waitSeconds?: number) => Promise<Result>} Get
  * One GET request, within the deadline of the current call.
@@ -201,6 +201,6 @@ function root(/** @type {string} */ url) {
   return url.replace(/\/replicas\/[^/]+$/, "");
 }
 
-function isBootstrapping(/** @type {Headers | undefined} */ headers) {
+function isBootstrapping(/** @type {import("./http.js").ReplyHeaders | undefined} */ headers) {
   return headers?.get("dayfly-complete") === "false";
 }

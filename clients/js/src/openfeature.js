@@ -46,7 +46,8 @@ export class DayflyProvider {
     );
     // A watch is neither fresh nor subject to a function's staleness bound. A client from an older
     // package lacks the property, and cannot report its writes.
-    const mayServeWatch = db[FRESH] !== undefined && !(fresh ?? db[FRESH]) && !involvesFunction(db);
+    const mayServeWatch =
+      Reflect.get(db, FRESH) !== undefined && !(fresh ?? Reflect.get(db, FRESH)) && !involvesFunction(db);
     const isWatching = watch ?? !involvesFunction(db);
     this.initialize = () => (isWatching ? this.#source.start(mayServeWatch) : this.#initializeWithoutWatch());
   }
@@ -114,5 +115,5 @@ export class DayflyProvider {
 /** Returns whether a watch would keep a billed function running, or end with a request. */
 function involvesFunction(/** @type {Dayfly} */ db) {
   const isInside = Reflect.get(globalThis, "process")?.env?.AWS_LAMBDA_RUNTIME_API;
-  return Boolean(isInside) || isEdgeRuntime() || String(db[URLS]).includes(".lambda-url.");
+  return Boolean(isInside) || isEdgeRuntime() || String(Reflect.get(db, URLS)).includes(".lambda-url.");
 }

@@ -3,9 +3,23 @@
 import { query } from "./transport.js";
 import { sendRead } from "./watch.js";
 
-/** Reads a key. The response has the whole value, and the headers of the first page. */
+/**
+ * @typedef {import("./policy.js").Options} Options
+ * @typedef {import("./transport.js").Transport} Transport
+ * @typedef {import("./transport.js").Query} Query
+ * @typedef {import("./handles.js").ValueBody} ValueBody
+ */
+
+/**
+ * Reads a key. The response has the whole value, and the headers of the first page.
+ * @param {Transport} transport
+ * @param {string} path
+ * @param {Query} parameters
+ * @param {Options} options
+ */
 export async function readWhole(transport, path, parameters, options) {
-  const send = (all) => sendRead(transport, { path: path + query(all), until: "until" in parameters }, options);
+  const send = (/** @type {Query} */ all) =>
+    sendRead(transport, { path: path + query(all), until: "until" in parameters }, options);
   try {
     return await send(parameters);
   } catch (error) {
@@ -16,7 +30,14 @@ export async function readWhole(transport, path, parameters, options) {
   return first;
 }
 
-/** Adds the following pages, if there are any, to the body of a response. */
+/**
+ * Adds the following pages, if there are any, to the body of a response.
+ * @param {Transport} transport
+ * @param {string} path
+ * @param {ValueBody} body
+ * @param {Query} parameters
+ * @param {Options} options
+ */
 export async function readRest(transport, path, body, parameters, options) {
   while (body?.next) {
     const { json } = await transport.send({ path: path + query({ ...parameters, after: body.next }) }, options);
@@ -25,8 +46,8 @@ export async function readRest(transport, path, body, parameters, options) {
   }
 }
 
-function merge(value, page) {
-  if (Array.isArray(value)) return page.forEach((element) => value.push(element));
+function merge(/** @type {any} */ value, /** @type {any} */ page) {
+  if (Array.isArray(value)) return page.forEach((/** @type {unknown} */ element) => value.push(element));
   for (const [name, member] of Object.entries(page)) {
     if (Object.hasOwn(value, name)) merge(value[name], member);
     // An assignment would lose a field named `__proto__`.

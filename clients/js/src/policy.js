@@ -25,7 +25,7 @@ export const QUEUED_MS = Symbol.for("dayfly.queuedMs");
 export const KEEPS_RUNNING = Symbol.for("dayfly.keepsRunning");
 
 /**
- * @typedef {import("../index.js").ReadOptions & import("../index.js").WriteOptions & {
+ * @typedef {import("../index.js").ReadOptions & import("../index.js").WriteOptions & import("../index.js").WatchOptions & {
  *   [URGENT]?: boolean,
  *   [ACCEPT_INCOMPLETE]?: boolean,
  *   [WITH_DEADLINES]?: boolean,

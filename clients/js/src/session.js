@@ -52,7 +52,7 @@ export class Session {
     for (const [id, number] of decode(token) ?? []) if (this.#writers.get(id) === number) this.#waived.set(id, number);
   }
 
-  import(token) {
+  import(/** @type {string} */ token) {
     this._join(token, undefined);
   }
 
@@ -64,7 +64,7 @@ export class Session {
   }
 
   /** @param {string | undefined} replica */
-  _join(token, replica) {
+  _join(/** @type {string} */ token, replica) {
     // All writes of a group return the same token.
     if (token === this.#joined) return;
     if (typeof token !== "string" || !/^[!-~]{0,4096}$/.test(token)) {
@@ -112,7 +112,7 @@ export class Session {
   }
 }
 
-function decode(token) {
+function decode(/** @type {string} */ token) {
   if (!/^01[\da-f]*$/.test(token)) return undefined;
   const writers = new Map();
   for (const [, id, number] of token.slice(2).matchAll(ENTRIES)) {
@@ -122,7 +122,7 @@ function decode(token) {
   return valid ? writers : undefined;
 }
 
-function encode(writers) {
+function encode(/** @type {Iterable<[string, bigint]>} */ writers) {
   const entries = [...writers].map(([id, n]) => {
     const [mark, digits] = n <= 250 ? ["", 2] : n < 2 ** 16 ? ["fb", 4] : n < 2 ** 32 ? ["fc", 8] : ["fd", 16];
     return id + mark + reverseBytes(n.toString(16).padStart(digits, "0"));
@@ -130,6 +130,6 @@ function encode(writers) {
   return `01${entries.sort().join("")}`;
 }
 
-function reverseBytes(hex) {
-  return hex.match(/../g).reverse().join("");
+function reverseBytes(/** @type {string} */ hex) {
+  return (hex.match(/../g) ?? []).reverse().join("");
 }

@@ -109,7 +109,11 @@ export class SharedFeed {
       this.#report(error);
     };
     const request = { method: "POST", path: "/v1/watch", body, poll, isResumed: this.#hasConnected };
-    const { json, bytes } = await this.#transport.send(request, { signal: stop.signal, deadlineMs: Infinity, onRetry });
+    const { json, bytes = 0 } = await this.#transport.send(request, {
+      signal: stop.signal,
+      deadlineMs: Infinity,
+      onRetry,
+    });
     if (!Array.isArray(json?.changes)) throw new DayflyError("bad_answer", "the response to /v1/watch has no changes");
     [this.#cursor, this.#error, this.#hasConnected] = [json.cursor ?? this.#cursor, undefined, true];
     for (const member of members) if (!member.isUntil) this.#stopDeadline(member);

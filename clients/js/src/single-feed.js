@@ -36,7 +36,7 @@ export class SingleFeed {
     const [subscription, { signal }] = [this.#subscription, this.#stop];
     while (await this.#demand()) {
       const headers = { accept: "text/event-stream", "last-event-id": subscription.etag };
-      const { stream, index } = await this.#send({ headers, stream: true, isResumed: subscription.etag !== "" });
+      const { stream, index = 0 } = await this.#send({ headers, stream: true, isResumed: subscription.etag !== "" });
       for await (const { id, data } of events(stream, subscription.silenceMs, signal, () =>
         this.#transport.leave(index),
       )) {
@@ -61,6 +61,12 @@ export class SingleFeed {
   }
 }
 
+/**
+ * @param {ReadableStream<Uint8Array>} stream
+ * @param {number} silenceMs
+ * @param {AbortSignal | undefined} signal
+ * @param {() => void} onBroken
+ */
 async function* events(stream, silenceMs, signal, onBroken) {
   const reader = stream.getReader();
   const parser = new EventParser();

@@ -27,7 +27,7 @@ export class Subscription {
 
   /**
    * @param {string} path
-   * @param {{deadlineMs: number, timeoutMs: number, silenceMs?: number, onRetry?: Function}} options
+   * @param {{deadlineMs: number, timeoutMs: number, silenceMs?: number, onRetry?: (error: DayflyError) => void}} options
    * @param {boolean} isUntil
    */
   constructor(path, options, isUntil) {

@@ -64,7 +64,14 @@ export class Deadline {
   }
 }
 
-/** Applies a timeout and an abort signal to a promise. */
+/**
+ * Applies a timeout and an abort signal to a promise.
+ * @template T
+ * @param {number} ms
+ * @param {AbortSignal | undefined} signal
+ * @param {T} promise
+ * @returns {Promise<Awaited<T>>}
+ */
 export async function within(ms, signal, promise) {
   const deadline = new Deadline(ms, signal);
   try {
@@ -79,12 +86,12 @@ export function timedOut(/** @type {number} */ ms) {
 }
 
 /** Resolves after `ms`, or early and without an error if the signal aborts. */
-export function sleep(ms, signal) {
+export function sleep(/** @type {number} */ ms, /** @type {AbortSignal | undefined} */ signal = undefined) {
   return within(ms, signal, new Promise(() => {})).catch(() => {});
 }
 
-export function aborted(signal) {
-  return new DayflyError("aborted", "the call was aborted", { cause: signal.reason });
+export function aborted(/** @type {AbortSignal | undefined} */ signal) {
+  return new DayflyError("aborted", "the call was aborted", { cause: signal?.reason });
 }
 
 /**
@@ -96,8 +103,8 @@ export function abortController() {
   const listeners = new Set();
   /** @type {any} */
   const signal = {
-    addEventListener: (_, listener) => listeners.add(listener),
-    removeEventListener: (_, listener) => listeners.delete(listener),
+    addEventListener: (/** @type {string} */ _, /** @type {() => void} */ listener) => listeners.add(listener),
+    removeEventListener: (/** @type {string} */ _, /** @type {() => void} */ listener) => listeners.delete(listener),
   };
   const abort = () => {
     signal.aborted = true;

@@ -16,6 +16,9 @@ import { ACCEPT_INCOMPLETE, OUTAGE, QUEUED_MS, STORE_PERCENT, URGENT } from "./p
  * @typedef {import("./exchanges.js").Success} Success
  * @typedef {import("./policy.js").Options} Options
  *
+ * @typedef {Record<string, string | number | boolean | undefined>} Query
+ * @typedef {import("./cluster.js").ClientOptions} ClientOptions
+ *
  * @typedef {object} ApiRequest
  * @property {string} path
  * @property {string} [method]
@@ -49,7 +52,7 @@ export class Transport {
   #cluster;
   #keys = new KeySource();
 
-  constructor(urls, options) {
+  constructor(/** @type {string | URL | readonly (string | URL)[]} */ urls, /** @type {ClientOptions} */ options) {
     this.#cluster = new Cluster(urls, options);
     checkFresh(options.fresh);
     this.#options = options;
@@ -59,7 +62,7 @@ export class Transport {
     this.feeds = createFeeds(this, this.#local);
   }
 
-  parse(text) {
+  parse(/** @type {string} */ text) {
     return parse(text, this.#options);
   }
 
@@ -70,7 +73,7 @@ export class Transport {
   }
 
   /** Completes the options of a call with the client's. */
-  withDefaults(options) {
+  withDefaults(/** @type {Options} */ options) {
     return { ...options, ...this.#cluster.limits(options) };
   }
 
@@ -226,16 +229,17 @@ function toCallError(/** @type {unknown} */ cause, /** @type {Call} */ call) {
 }
 
 /** Builds a query string, omitting undefined parameters. */
-export function query(parameters) {
+export function query(/** @type {Query} */ parameters) {
   let text = "";
   for (const name of Object.keys(parameters)) {
-    if (parameters[name] !== undefined) text += `${text ? "&" : "?"}${name}=${encodeURIComponent(parameters[name])}`;
+    const value = parameters[name];
+    if (value !== undefined) text += `${text ? "&" : "?"}${name}=${encodeURIComponent(value)}`;
   }
   return text;
 }
 
 /** Encodes the name of a key, view or trigger as a URL path segment. */
-export function segment(name) {
+export function segment(/** @type {string} */ name) {
   if (typeof name !== "string" || name === "" || /[\ud800-\udfff]/u.test(name)) {
     throw new TypeError("a name must be a non-empty string of well-formed Unicode");
   }
@@ -251,7 +255,10 @@ function isPrintable(/** @type {string} */ text) {
   return /^[ -~]+$/.test(text.trim());
 }
 
-function explain(error, /** @type {import("./cluster.js").Call} */ { headers, inDoubt, until, isSessionAhead }) {
+function explain(
+  /** @type {DayflyError} */ error,
+  /** @type {import("./cluster.js").Call} */ { headers, inDoubt, until, isSessionAhead },
+) {
   if (error.code === "not_yet" && isSessionAhead && headers.has("dayfly-after")) {
     error.message = "no replica has this session's writes yet: try again, or call session.clear() to stop waiting";
   } else if (error.code === "not_yet" && until) {

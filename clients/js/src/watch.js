@@ -12,7 +12,7 @@ export const WATCH_OPTIONS = [...CALL_OPTIONS, "silenceMs"];
  * Yields `pick(body)` for the current value and each change, failing over between replicas.
  * @param {Transport} transport
  * @param {string} path
- * @param {{signal?: AbortSignal}} options
+ * @param {import("./policy.js").Options} options
  * @param {(body: any) => any} pick
  */
 export function watch(transport, path, options, pick) {
@@ -28,18 +28,23 @@ export function watch(transport, path, options, pick) {
   })();
   // A generator queues `return` and `throw` behind a pending `next`, so they end that wait first.
   // The methods are bound, so that they also work on a UI framework's proxy of the generator.
-  for (const name of ["next", "return", "throw"]) {
-    const method = generator[name].bind(generator);
-    generator[name] = name === "next" ? method : (/** @type {unknown} */ value) => (close(), method(value));
-  }
+  const [next, stop, fail] = [
+    generator.next.bind(generator),
+    generator.return.bind(generator),
+    generator.throw.bind(generator),
+  ];
+  generator.next = next;
+  generator.return = (/** @type {void} */ value) => (close(), stop(value));
+  generator.throw = (/** @type {unknown} */ error) => (close(), fail(error));
   return generator;
 }
 
 /**
  * Sends a read. One with `until` waits on the connection that the client's watches share.
  * @param {Transport} transport
- * @param {{path: string, until?: unknown}} request
- * @param {{signal?: AbortSignal}} options
+ * @param {{path: string, until?: boolean}} request
+ * @param {import("./policy.js").Options} options
+ * @returns {Promise<{json?: any, headers?: import("./http.js").ReplyHeaders}>}
  */
 export function sendRead(transport, request, options) {
   if (!request.until) return transport.send(request, options);

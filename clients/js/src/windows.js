@@ -7,6 +7,7 @@ import { bestEffort } from "./policy.js";
  * @typedef {{count: number, endsAt: number}} Slot Hits that stop counting at the same time.
  * @typedef {{slots: Slot[], endsAt: number}} Addition
  * The slots after a hit, oldest first, and the end of the slot that holds the hit.
+ * @typedef {import("../index.js").Dayfly} Dayfly
  * @typedef {import("../index.js").CallOptions} CallOptions
  */
 
@@ -20,8 +21,9 @@ export function total(/** @type {Slot[]} */ slots) {
 
 /** One counter, whose TTL starts with the first hit. */
 export class FixedWindow {
-  constructor(db, /** @type {string} */ key, /** @type {number} */ windowMs) {
-    this.handle = db[INTERNAL_COUNTER]?.(key) ?? db.pncounter(key);
+  constructor(/** @type {Dayfly} */ db, /** @type {string} */ key, /** @type {number} */ windowMs) {
+    /** @type {import("./handles.js").Counter} */
+    this.handle = Reflect.get(db, INTERNAL_COUNTER)?.(key) ?? db.pncounter(key);
     this.windowMs = windowMs;
   }
 
@@ -61,7 +63,7 @@ export class FixedWindow {
 export class SlidingWindow {
   #slotMs;
 
-  constructor(db, /** @type {string} */ key, /** @type {number} */ windowMs) {
+  constructor(/** @type {Dayfly} */ db, /** @type {string} */ key, /** @type {number} */ windowMs) {
     this.handle = db.map(key);
     this.windowMs = windowMs;
     this.#slotMs = Math.ceil(windowMs / SLOTS);
@@ -81,7 +83,11 @@ export class SlidingWindow {
     await this.#update(endsAt, { decrement: cost }, options);
   }
 
-  #update(/** @type {number} */ endsAt, /** @type {object} */ change, /** @type {CallOptions} */ options) {
+  #update(
+    /** @type {number} */ endsAt,
+    /** @type {{increment: number} | {decrement: number}} */ change,
+    /** @type {CallOptions} */ options,
+  ) {
     const expiresIn = (this.windowMs + this.#slotMs) / 1000;
     return this.handle.update({ [endsAt]: { type: "pncounter", ...change, expiresIn, ttlIfNone: true } }, options);
   }

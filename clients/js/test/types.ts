@@ -2,7 +2,20 @@
 import * as declared from "dayfly";
 import * as implemented from "../src/index.js";
 
-export const everythingDeclaredExists: typeof declared = implemented;
+/** The members of a declared type, and of the handles that it returns, without their type parameters. */
+type Members<T> = {
+  [Name in keyof T]: T[Name] extends (...all: any) => infer R ? (...all: any) => Returned<R> : unknown;
+};
+type Returned<R> =
+  R extends Promise<unknown>
+    ? Promise<unknown>
+    : R extends AsyncIterable<unknown>
+      ? AsyncIterable<unknown>
+      : Members<R>;
+
+export const everythingDeclaredExists: Omit<typeof declared, "Dayfly"> & {
+  Dayfly: new (...all: ConstructorParameters<typeof declared.Dayfly>) => Members<declared.Dayfly>;
+} = implemented;
 
 const db = new declared.Dayfly(["http://a", new URL("http://b")], { token: async () => "t", fetch });
 const online = db.orset<string>("online");
