@@ -138,8 +138,8 @@ export interface Options extends Omit<ReadOptions, "signal"> {
 export interface CallOptions {
   signal?: AbortSignal;
   /**
-   * Time limit for the whole call including retries, or for each reconnection of a watch. Default:
-   * 30,000. May be `Infinity`.
+   * Time limit for the whole call, including retries and its wait for earlier calls on its keys, or
+   * for each reconnection of a watch. Default: 30,000. May be `Infinity`.
    */
   deadlineMs?: number;
   /** Called with each retryable error. */

@@ -15,7 +15,10 @@ export class Sessions<Data extends object = Record<string, unknown>> {
   get(id: string | null | undefined): Promise<Data | null>;
   /** Replaces the data, and renews the session. A session that has ended stays ended. */
   set(id: string, data: Data): Promise<void>;
-  /** Renews the session, so that it lasts for another `ttlMs`. */
+  /**
+   * Renews the session, so that it lasts for another `ttlMs`. It waits for the renewal, and reports
+   * its failure, only in a function that may be frozen after its response.
+   */
   touch(id: string | null | undefined): Promise<void>;
   /** Ends the session. No concurrent or later call restores it. */
   destroy(id: string | null | undefined): Promise<void>;

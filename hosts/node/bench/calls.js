@@ -1,10 +1,10 @@
 // Compares what an application gets from the client and from an embedded replica with what it gets
-// from ioredis: single calls, and the pages of an Express site. `cargo xtask bench embedded/calls`
-// runs it.
+// from ioredis: single calls, hits from separate HTTP requests, and the pages of an Express site.
+// `cargo xtask bench embedded/calls` runs it.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -21,13 +21,17 @@ import { clusterName, nodes, serve, setting } from "../../../clients/js/test/ser
 import { startRedis } from "./redis.js";
 
 const KEYS = 10_000;
+/** With fewer users, most pages would need no renewal of their session. */
+const LOGINS = 5000;
+const RANDOM_USER = `request = function() return wrk.format(nil, nil, {Cookie = cookies[math.random(#cookies)]}) end`;
 const CALLERS = [1, 64];
 const WINDOW_MS = 600_000;
 const ROUNDS = process.argv.includes("--quick") ? 1 : 5;
 const HIT = `local n = redis.call('incr', KEYS[1]); if n == 1 then redis.call('pexpire', KEYS[1], ${WINDOW_MS}) end; return n`;
 
+const directory = mkdtempSync(join(tmpdir(), "dayfly-bench-"));
 /** @type {(() => unknown)[]} */
-const stops = [];
+const stops = [() => rmSync(directory, { recursive: true })];
 const scope = { after: (/** @type {() => unknown} */ stop) => stops.push(stop) };
 const key = () => `k${Math.floor(Math.random() * KEYS)}`;
 
@@ -52,10 +56,24 @@ async function site(/** @type {any} */ sessions, /** @type {any} */ hits) {
   app.get("/login", (request, response) => response.send((request.session.user = "anna")));
   app.get("/", (request, response) => response.sendStatus(request.session.user ? 200 : 401));
   const url = await serve(scope, app);
-  const [login] = (await fetch(`${url}/login`)).headers.getSetCookie()[0].split(";");
+  const logIn = async () => (await fetch(`${url}/login`)).headers.getSetCookie()[0].split(";")[0];
+  const cookies = [];
+  while (cookies.length < LOGINS) cookies.push(...(await Promise.all(Array.from({ length: 50 }, logIn))));
+  const script = join(directory, `${new URL(url).port}.lua`);
+  writeFileSync(script, `local cookies = {${cookies.map((cookie) => `"${cookie}"`)}}\n${RANDOM_USER}`);
+  return ofRequests(url, `--script=${script}`);
+}
+
+/** Makes each call in an HTTP request of its own, as a server does. */
+async function served(/** @type {() => Promise<unknown>} */ call) {
+  return ofRequests(await serve(scope, (_, response) => call().then(() => response.end())));
+}
+
+/** Returns a function that measures a server in this process with `wrk`. */
+function ofRequests(/** @type {string} */ url, /** @type {string[]} */ ...flags) {
   return async (/** @type {number} */ callers) => {
     const before = process.cpuUsage();
-    const { stdout } = await promisify(execFile)("wrk", ["-t1", `-c${callers}`, "-d1s", `-HCookie: ${login}`, url]);
+    const { stdout } = await promisify(execFile)("wrk", ["-t1", `-c${callers}`, "-d1s", ...flags, url]);
     assert.doesNotMatch(stdout, /Non-2xx/);
     const [{ user, system }, pages] = [process.cpuUsage(before), Number(/(\d+) requests in/.exec(stdout)?.[1])];
     return { rate: Number(/Requests\/sec:\s*([\d.]+)/.exec(stdout)?.[1]), cpu: (user + system) / pages };
@@ -66,14 +84,14 @@ async function site(/** @type {any} */ sessions, /** @type {any} */ hits) {
 const ofCalls = (call) => (callers) => measureCalls(call, callers);
 
 async function redisCases() {
-  const directory = mkdtempSync(join(tmpdir(), "dayfly-bench-"));
   const { redis, stop } = await startRedis("--appendonly", "yes", "--dir", directory);
-  stops.push(() => rmSync(directory, { recursive: true }), stop);
+  stops.push(stop);
   const hit = await redis.script("LOAD", HIT);
   const hits = new RedisHits({ sendCommand: (command, ...rest) => redis.call(command, ...rest) });
   return {
     increment: ofCalls(() => redis.incr(key())),
     "rate-limit hit": ofCalls(() => redis.evalsha(hit, 1, `hits/${key()}`)),
+    "rate-limited request": await served(() => redis.evalsha(hit, 1, `hits/${key()}`)),
     read: ofCalls(() => redis.get(key())),
     "Express page": await site(new RedisSessions({ client: redis }), hits),
   };
@@ -84,6 +102,7 @@ async function dayflyCases(/** @type {Dayfly} */ db) {
   return {
     increment: ofCalls(() => db.gcounter(key()).increment()),
     "rate-limit hit": ofCalls(() => limiter.hit(key())),
+    "rate-limited request": await served(() => limiter.hit(key())),
     read: ofCalls(() => db.gcounter(key()).get()),
     "Express page": await site(sessionStore(session, db), rateLimitStore(db)),
   };
