@@ -58,7 +58,7 @@ export class Limiter {
   async hit(/** @type {string} */ id, /** @type {HitOptions | undefined} */ options) {
     const { cost, read, write } = this.#prepare(options);
     const window = this.#window(id);
-    return window.inOrder(COUNT, write, (step, queuedMs) => this.#hit(window, cost, asStep(read, queuedMs), step));
+    return await window.inOrder(COUNT, write, (step, queuedMs) => this.#hit(window, cost, asStep(read, queuedMs), step));
   }
 
   /**

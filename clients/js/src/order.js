@@ -6,6 +6,12 @@ import { Deadline } from "./time.js";
 
 /** @typedef {import("./claims.js").Claim} Claim */
 
+/**
+ * Once a `Map` is in V8's old generation, so is each table that it grows into, and those keep
+ * finished calls alive until a full garbage collection. A copy starts in the young generation.
+ */
+const DELETIONS_PER_MAP = 1000;
+
 /** Consecutive calls on one key that need not wait for each other. Only a key's first phase runs. */
 class Phase {
   /** @type {Phase | undefined} */
@@ -36,6 +42,7 @@ class Phase {
 export class Order {
   /** @type {Map<string, Phase>} The last phase of each key. */
   #last = new Map();
+  #deletions = 0;
   #isEdge = isEdgeRuntime();
   /** The number of calls that are behind another. */
   #blocked = 0;
@@ -82,7 +89,14 @@ export class Order {
     if (next && !previous) this.#start(next);
     if (next || this.#last.get(key) !== phase) return;
     if (previous) this.#last.set(key, previous);
-    else this.#last.delete(key);
+    else this.#forget(key);
+  }
+
+  #forget(/** @type {string} */ key) {
+    this.#last.delete(key);
+    if (++this.#deletions < DELETIONS_PER_MAP + this.#last.size) return;
+    this.#last = new Map(this.#last);
+    this.#deletions = 0;
   }
 
   #start(/** @type {Phase} */ phase) {
