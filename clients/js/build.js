@@ -2,14 +2,16 @@
 // module, such as Jest and Node before 20.19. `npm pack` runs this script.
 
 import { copyFileSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { dirname } from "node:path";
 import ts from "typescript";
 
 const compilerOptions = { module: ts.ModuleKind.CommonJS, target: ts.ScriptTarget.ES2022, esModuleInterop: true };
 
 rmSync("dist", { recursive: true, force: true });
-mkdirSync("dist/src", { recursive: true });
+mkdirSync("dist");
 writeFileSync("dist/package.json", '{ "type": "commonjs" }\n');
-for (const name of readdirSync("src")) {
+for (const name of readdirSync("src", { recursive: true }).filter((path) => path.endsWith(".js"))) {
+  mkdirSync(dirname(`dist/src/${name}`), { recursive: true });
   const source = readFileSync(`src/${name}`, "utf8");
   writeFileSync(`dist/src/${name}`, ts.transpileModule(source, { compilerOptions, fileName: name }).outputText);
 }

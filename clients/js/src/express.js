@@ -1,17 +1,17 @@
 // Stores for express-session and express-rate-limit. They are documented in express.d.ts.
 
-import { keyFor } from "./bounds.js";
-import { asStep, COUNT, READ } from "./claims.js";
-import { checkOptions, checkStore } from "./error.js";
-import { clearCookieAtLogout, saveBeforeResponse } from "./express-responses.js";
-import { ExpressSessions } from "./express-sessions.js";
-import { HoldingWindow } from "./held-hits.js";
-import { bestEffort, urgent } from "./policy.js";
-import { FixedWindow, total } from "./windows.js";
+import { keyFor } from "./base/bounds.js";
+import { checkOptions, checkStore } from "./base/error.js";
+import { asStep, COUNT, READ } from "./calls/claims.js";
+import { bestEffort, urgent } from "./calls/policy.js";
+import { HoldingWindow } from "./limits/held-hits.js";
+import { FixedWindow, total } from "./limits/windows.js";
+import { clearCookieAtLogout, saveBeforeResponse } from "./logins/express-responses.js";
+import { ExpressSessions } from "./logins/express-sessions.js";
 
 /**
  * @typedef {import("../index.js").Dayfly} Dayfly
- * @typedef {import("./express-sessions.js").SessionData} SessionData
+ * @typedef {import("./logins/express-sessions.js").SessionData} SessionData
  * @typedef {{sessionID: string, session: SessionData}} SessionRequest
  * @typedef {(error: unknown, result?: any) => void} Callback
  */
@@ -96,7 +96,7 @@ export function rateLimitStore(db, options = {}) {
     if (!(windowMs > 0)) throw new TypeError("pass the store to rateLimit() first, with a windowMs above 0");
     return new HoldingWindow(db, new FixedWindow(db, keyFor(prefix, id), windowMs));
   };
-  const toHits = (/** @type {import("./windows.js").Slot[]} */ slots) => ({
+  const toHits = (/** @type {import("./limits/windows.js").Slot[]} */ slots) => ({
     totalHits: total(slots),
     resetTime: new Date(slots[slots.length - 1].endsAt),
   });

@@ -1,3 +1,3 @@
-export { Dayfly } from "./database.js";
-export { DayflyError } from "./error.js";
-export { JsonNumber, parse, stringify } from "./json.js";
+export { Dayfly } from "./api/database.js";
+export { DayflyError } from "./base/error.js";
+export { JsonNumber, parse, stringify } from "./base/json.js";

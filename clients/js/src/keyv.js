@@ -1,16 +1,16 @@
 // A storage adapter for Keyv 5 and 6. It is documented in keyv.d.ts.
 
-import { keyFor, ttlSeconds } from "./bounds.js";
-import { byteLength, inBatches, pack, unpack } from "./cache-entries.js";
-import { asStep, distinct, inOrder, READ } from "./claims.js";
-import { checkOptions, checkStore } from "./error.js";
-import { Eviction, KEYV_PREFIX, SMALL_BYTES_MAX } from "./eviction.js";
-import { checkFresh } from "./fresh.js";
-import { isEdgeRuntime } from "./platform.js";
-import { bestEffort, urgent } from "./policy.js";
+import { keyFor, ttlSeconds } from "./base/bounds.js";
+import { checkOptions, checkStore } from "./base/error.js";
+import { isEdgeRuntime } from "./base/platform.js";
+import { byteLength, inBatches, pack, unpack } from "./cache/cache-entries.js";
+import { Eviction, KEYV_PREFIX, SMALL_BYTES_MAX } from "./cache/eviction.js";
+import { asStep, distinct, inOrder, READ } from "./calls/claims.js";
+import { checkFresh } from "./calls/fresh.js";
+import { bestEffort, urgent } from "./calls/policy.js";
 
 /**
- * @typedef {import("./cache-entries.js").Stored} Stored
+ * @typedef {import("./cache/cache-entries.js").Stored} Stored
  * @typedef {import("../index.js").BatchChange} BatchChange
  * @typedef {{key: string, value: unknown, ttl?: number}} KeyvEntry
  * @typedef {{entry: KeyvEntry, errors?: Promise<Map<string, Error>>}} QueuedSet

@@ -1,12 +1,12 @@
 // A provider for OpenFeature's server SDK. It is documented in openfeature.d.ts.
 
 import { ErrorCode, OpenFeatureEventEmitter, ProviderEvents } from "@openfeature/server-sdk";
-import { URLS } from "./database.js";
-import { checkOptions, checkStore } from "./error.js";
-import { evaluate } from "./flag-rules.js";
-import { FlagSource } from "./flag-source.js";
-import { checkFresh, FRESH } from "./fresh.js";
-import { isEdgeRuntime } from "./platform.js";
+import { URLS } from "./api/database.js";
+import { checkOptions, checkStore } from "./base/error.js";
+import { isEdgeRuntime } from "./base/platform.js";
+import { checkFresh, FRESH } from "./calls/fresh.js";
+import { evaluate } from "./flags/flag-rules.js";
+import { FlagSource } from "./flags/flag-source.js";
 
 /**
  * @typedef {import("../index.js").Dayfly} Dayfly

@@ -1,8 +1,8 @@
 // Login sessions for any framework. They are documented in sessions.d.ts.
 
-import { ttlSeconds } from "./bounds.js";
-import { READ } from "./claims.js";
-import { StoredSessions } from "./stored-sessions.js";
+import { ttlSeconds } from "./base/bounds.js";
+import { READ } from "./calls/claims.js";
+import { StoredSessions } from "./logins/stored-sessions.js";
 
 const ID_BYTES = 24;
 const ID = /^[0-9a-f]{48}$/;

@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Dayfly } from "dayfly";
-import { AGE_MAX_MS, SOCKETS_MAX } from "../src/connections.js";
-import { timing } from "../src/time.js";
+import { AGE_MAX_MS, SOCKETS_MAX } from "../src/wire/connections.js";
+import { timing } from "../src/base/time.js";
 import { LONG_TIMEOUTS } from "./partition.js";
 import { eventually, serve } from "./servers.js";
 

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { test } from "node:test";
-import { EventParser } from "../src/events.js";
-import { JsonNumber, parse, stringify } from "../src/json.js";
-import { Session } from "../src/session.js";
+import { EventParser } from "../src/watches/events.js";
+import { JsonNumber, parse, stringify } from "../src/base/json.js";
+import { Session } from "../src/calls/session.js";
 
 const PIECES = [...'a"\\[]{},: é🪰\u2028\0', "__proto__", "12345678901234567890"];
 let state;

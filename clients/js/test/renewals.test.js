@@ -8,7 +8,7 @@ import { sessionStore } from "dayfly/express";
 import { Sessions } from "dayfly/sessions";
 import express from "express";
 import session from "express-session";
-import { timing } from "../src/time.js";
+import { timing } from "../src/base/time.js";
 import { LONG_TIMEOUTS } from "./partition.js";
 import { eventually, serve, up } from "./servers.js";
 

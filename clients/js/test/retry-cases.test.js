@@ -6,7 +6,7 @@ import { test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { Dayfly } from "dayfly";
 import { Sessions } from "dayfly/sessions";
-import { timing } from "../src/time.js";
+import { timing } from "../src/base/time.js";
 
 const { responses, cases } = JSON.parse(readFileSync(new URL("../../../tests/fixtures/retries.json", import.meta.url)));
 const TIMEOUT_MS = 5000;

@@ -1,7 +1,7 @@
-import { Dayfly as Client } from "../generated/client/src/database.js";
-import { checkOptions, DayflyError } from "../generated/client/src/error.js";
-import { LOCAL } from "../generated/client/src/local.js";
-import { timing, within } from "../generated/client/src/time.js";
+import { Dayfly as Client } from "../generated/client/src/api/database.js";
+import { checkOptions, DayflyError } from "../generated/client/src/base/error.js";
+import { LOCAL } from "../generated/client/src/wire/local.js";
+import { timing, within } from "../generated/client/src/base/time.js";
 import { startDeadline } from "./deadlines.js";
 import { cacheHandles } from "./handle-cache.js";
 import { createHandler, listen } from "./http.js";

@@ -1,7 +1,7 @@
 // Reports invocations to the runtime on a platform that freezes the process between them, such as
 // AWS Lambda. The component decides when the replica wakes and suspends.
 
-import { checkOptions } from "../generated/client/src/error.js";
+import { checkOptions } from "../generated/client/src/base/error.js";
 import { Host } from "./host.js";
 import { nextTurn } from "./real-time.js";
 import { givenSetting } from "./settings.js";

@@ -1,6 +1,6 @@
-// Connects the client to the replica in its process (clients/js/src/local.js).
+// Connects the client to the replica in its process (clients/js/src/wire/local.js).
 
-import { DayflyError } from "../generated/client/src/error.js";
+import { DayflyError } from "../generated/client/src/base/error.js";
 import { headerBlock } from "./header-block.js";
 import { mayFreeze } from "./invocations.js";
 import { ReadCache } from "./read-cache.js";
@@ -115,9 +115,9 @@ export class LocalReplica {
   }
 
   /**
-   * @param {import("../generated/client/src/http.js").Request} request
-   * @param {import("../generated/client/src/http.js").Cancellation} cancellation
-   * @returns {Promise<import("../generated/client/src/http.js").Reply>}
+   * @param {import("../generated/client/src/wire/http.js").Request} request
+   * @param {import("../generated/client/src/wire/http.js").Cancellation} cancellation
+   * @returns {Promise<import("../generated/client/src/wire/http.js").Reply>}
    */
   async send({ method, path, headers, body }, cancellation) {
     const host = this.#host;

@@ -1,6 +1,6 @@
 // Splits the options of `connect` between the client and the runtime, which validate them.
 
-import { checkOptions } from "../generated/client/src/error.js";
+import { checkOptions } from "../generated/client/src/base/error.js";
 
 const CLIENT_OPTIONS = [
   "timeoutMs",

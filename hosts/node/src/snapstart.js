@@ -3,7 +3,7 @@
 
 import { randomBytes } from "node:crypto";
 import { closeSync, openSync, readSync } from "node:fs";
-import { DayflyError } from "../generated/client/src/error.js";
+import { DayflyError } from "../generated/client/src/base/error.js";
 
 const usesSnapStart = () => process.env.AWS_LAMBDA_INITIALIZATION_TYPE === "snap-start";
 

@@ -1,12 +1,13 @@
 // Connects the client to a Durable Object. The API is documented in workers.d.ts.
 
-import { Dayfly as Client } from "../generated/client/src/database.js";
+import { Dayfly as Client } from "../generated/client/src/api/database.js";
 import { headerBlock } from "../src/header-block.js";
 import { isLocalRead, IsolateReplica } from "./isolate-replica.js";
 import { errorReply, NO_BODY, publicCall, toResponse, trustedCall } from "./messages.js";
 
 /**
  * @typedef {import("../workers.js").WorkerOptions} WorkerOptions
+ * @typedef {import("../generated/client/src/wire/http.js").Fetch} WorkerFetch
  * @typedef {{method: string, headers: Record<string, string>, body?: string, signal: AbortSignal}} ClientRequest
  */
 
@@ -26,7 +27,9 @@ export function connect(/** @type {DurableObjectNamespace} */ binding, /** @type
   if (typeof name !== "string" || name === "") throw new TypeError("name must be a non-empty string");
   if (typeof replica !== "boolean") throw new TypeError("replica must be true or false");
   const router = new Router(binding, { name, locationHint, replica });
-  const db = new Client(HOME_URL, { ...client, fetch: router.sendTrusted.bind(router) });
+  /** @type {WorkerFetch} */
+  const fetch = (url, init) => router.sendTrusted(url, /** @type {ClientRequest} */ (init));
+  const db = new Client(HOME_URL, { ...client, fetch });
   return Object.assign(db, { fetch: router.sendPublic.bind(router) });
 }
 

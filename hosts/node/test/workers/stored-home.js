@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { parse, stringify } from "../../../../clients/js/src/json.js";
+import { parse, stringify } from "../../../../clients/js/src/base/json.js";
 import { eventually } from "../../../../clients/js/test/servers.js";
 
 /**

@@ -1,0 +1,361 @@
+// A handle refers to one key and exposes the operations of its type. It holds no data.
+
+import { bindMethods } from "../base/bind.js";
+import { checkOptions, DayflyError } from "../base/error.js";
+import { stringify } from "../base/json.js";
+import { asStep, modeOf, READ } from "../calls/claims.js";
+import { QUEUED_MS } from "../calls/policy.js";
+import { CALL_OPTIONS, query, READ_OPTIONS, segment, WRITE_OPTIONS } from "../calls/transport.js";
+import { watch, WATCH_OPTIONS } from "../watches/watch.js";
+import { readRest, readWhole } from "./pages.js";
+
+/**
+ * @typedef {import("../calls/policy.js").Options} Options
+ * @typedef {import("../calls/transport.js").Transport} Transport
+ * @typedef {import("../calls/transport.js").Query} Query
+ * @typedef {Options & import("../../index.js").Expiry & {minimal?: boolean}} UpdateOptions
+ * @typedef {Options & import("../../index.js").Paging} PageOptions
+ * @typedef {Options & import("../../index.js").Ordered} RankOptions
+ * @typedef {import("../../index.js").Numeric} Numeric
+ * @typedef {{value?: any, next?: string}} ValueBody The body of a response with a value.
+ * @typedef {Record<string, any>} Wire An operation in the format of the HTTP API.
+ */
+
+/** The causal context of a read that observed nothing. Used for 404 responses, which carry none. */
+const NOTHING_OBSERVED = "01-01-";
+const PAGE_SIZE = 100;
+/** The key of an internal method of the client, which returns a `pncounter` whose methods are not bound. */
+export const INTERNAL_COUNTER = Symbol.for("dayfly.internalCounter");
+const UPDATE_OPTIONS = [...WRITE_OPTIONS, "expiresIn", "expiresAt", "ttlIfNone", "minimal"];
+
+class Handle {
+  #transport;
+  #path;
+  #empty;
+
+  /**
+   * `empty` returns the value to report for a missing key. An internal handle needs no bound methods.
+   * @param {Transport} transport
+   * @param {string} type
+   * @param {string} key
+   * @param {() => unknown} empty
+   */
+  constructor(transport, type, key, empty, isInternal = false) {
+    this.type = type;
+    this.key = key;
+    this.#transport = transport;
+    this.#path = `/v1/data/${type}/${segment(key)}`;
+    this.#empty = empty;
+    if (!isInternal) bindMethods(this);
+  }
+
+  async get(/** @type {Options | undefined} */ options) {
+    const local = options === undefined ? this.#transport.readLocally(this.#path, this.key) : undefined;
+    return this.#value((local ?? (await this._ask({}, options))).json);
+  }
+
+  async read(/** @type {Options} */ options = {}) {
+    const { json, headers } = await this._ask({}, options);
+    const observed = headers?.get("dayfly-context") ?? (json ? undefined : NOTHING_OBSERVED);
+    const reading = { value: this.#value(json), exists: json !== undefined, expiresAt: json?.expires_at, observed };
+    return json?.locked ? { ...reading, locked: json.locked } : reading;
+  }
+
+  async until(/** @type {unknown} */ value, /** @type {Options | undefined} */ options) {
+    return this.#value((await this._ask({ until: stringify(value) }, options)).json);
+  }
+
+  watch(/** @type {Options | undefined} */ options) {
+    return this._watch({}, (/** @type {ValueBody | undefined} */ json) => this.#value(json), options);
+  }
+
+  async delete(/** @type {Options} */ options = {}) {
+    checkOptions(options, WRITE_OPTIONS);
+    await this.#transport.send(
+      { method: "DELETE", path: this.#path, write: true, claims: [{ key: this.key }] },
+      options,
+    );
+  }
+
+  expire(/** @type {UpdateOptions | undefined} */ options) {
+    return this._expire(true, options);
+  }
+
+  async ttls(/** @type {Options} */ options = {}) {
+    checkOptions(options, READ_OPTIONS);
+    return this.#asOneRead(options, async (step) => {
+      const ttls = [];
+      for (let /** @type {string | undefined} */ after = ""; after !== undefined;) {
+        const { json } = await this._ask({ ttls: true, after }, step);
+        for (const { expires_at: expiresAt, ...item } of json?.ttls ?? []) ttls.push({ ...item, expiresAt });
+        after = json?.next ?? undefined;
+      }
+      return ttls;
+    });
+  }
+
+  /** `target` is true for the whole key, or an array of elements or field names. */
+  async _expire(/** @type {true | unknown[]} */ target, /** @type {UpdateOptions | undefined} */ options) {
+    if (options?.expiresIn === undefined && options?.expiresAt === undefined) {
+      throw new TypeError("expire needs the option expiresIn or expiresAt, as in {expiresIn: 60}");
+    }
+    return (await this._post("expire", target, options)).json?.exists;
+  }
+
+  /**
+   * @param {Query} parameters
+   * @param {(json: any) => unknown} pick
+   * @param {Options} options
+   */
+  _watch(parameters, pick, options = {}) {
+    checkOptions(options, WATCH_OPTIONS);
+    return watch(this.#transport, this.#path + query(parameters), options, pick);
+  }
+
+  _page(/** @type {ValueBody | undefined} */ json) {
+    return { value: this.#value(json), next: json?.next };
+  }
+
+  _ask(/** @type {Query} */ parameters, /** @type {Options} */ options = {}) {
+    checkOptions(options, "until" in parameters ? CALL_OPTIONS : READ_OPTIONS);
+    const read = (/** @type {Options} */ step) => readWhole(this.#transport, this.#path, parameters, step);
+    return "until" in parameters ? read(options) : this.#asOneRead(options, read);
+  }
+
+  /**
+   * Keeps later writes from changing the key between the pages of a read.
+   * @template T
+   * @param {Options} options
+   * @param {(options: Options) => Promise<T>} read
+   */
+  #asOneRead(options, read) {
+    if (options[QUEUED_MS] !== undefined) return read(options);
+    const claims = [{ key: this.key, mode: READ }];
+    return this.#transport.inOrder(claims, options, (queuedMs) => read(asStep(options, queuedMs)));
+  }
+
+  /** Sends an operation, and returns the response. */
+  _post(/** @type {string} */ operation, /** @type {unknown} */ argument, /** @type {UpdateOptions} */ options) {
+    checkOptions(options, UPDATE_OPTIONS);
+    if (argument === undefined) throw new TypeError(`${operation} needs a value`);
+    const wire = ttlToWire(options);
+    wire[operation] = argument;
+    return this._send(finishWire(wire, options.ttlIfNone), options);
+  }
+
+  /** Sends an operation in the format of the HTTP API, with options that have been checked. */
+  _send(/** @type {Wire} */ body, /** @type {UpdateOptions} */ options) {
+    const prefer = options.minimal && "return=minimal";
+    const claims = [{ key: this.key, mode: modeOf(this.type, body) }];
+    const readRest = (/** @type {ValueBody} */ json) => this.#readRest(json, options);
+    return this.#transport.send(
+      { method: "POST", path: this.#path, body, write: true, prefer, claims, readRest },
+      options,
+    );
+  }
+
+  async #readRest(/** @type {ValueBody} */ json, /** @type {Options} */ { signal, deadlineMs }) {
+    try {
+      await readRest(this.#transport, this.#path, json, {}, { signal, deadlineMs, fresh: false });
+    } catch (cause) {
+      const message = `the write was applied, but reading the new value failed: ${cause}`;
+      throw Object.assign(new DayflyError("value_unread", message, { cause }), { outcome: "unknown" });
+    }
+  }
+
+  /**
+   * @param {string} operation
+   * @param {unknown} argument
+   * @param {UpdateOptions} options
+   */
+  async _write(operation, argument, options = {}) {
+    const { json } = await this._post(operation, argument, options);
+    return options.minimal ? undefined : this.#value(json);
+  }
+
+  #value(/** @type {ValueBody | undefined} */ json) {
+    return json?.value ?? this.#empty();
+  }
+}
+
+export class GrowingCounter extends Handle {
+  increment(/** @type {Numeric | undefined} */ amount, /** @type {UpdateOptions | undefined} */ options) {
+    return this._write("increment", amount === undefined ? 1 : amount, options);
+  }
+}
+
+export class Counter extends GrowingCounter {
+  decrement(/** @type {Numeric | undefined} */ amount, /** @type {UpdateOptions | undefined} */ options) {
+    return this._write("decrement", amount === undefined ? 1 : amount, options);
+  }
+}
+
+export class BoundedCounter extends Counter {
+  unlock(/** @type {UpdateOptions | undefined} */ options) {
+    return this._write("unlock", true, options);
+  }
+}
+
+/** A set, map or pair. These reads work on values of any size. */
+class Collection extends Handle {
+  async size(/** @type {Options | undefined} */ options) {
+    return (await this._ask({ size: true }, options)).json.size;
+  }
+
+  async has(/** @type {unknown} */ item, /** @type {Options | undefined} */ options) {
+    return (await this.hasEach([item], options))[0];
+  }
+
+  async hasEach(/** @type {unknown[]} */ items, /** @type {Options | undefined} */ options) {
+    return (await this._ask({ contains: stringify(items) }, options)).json.contains;
+  }
+
+  async page(/** @type {PageOptions} */ options = {}) {
+    const { limit = PAGE_SIZE, after, ...rest } = options;
+    return this._page((await this._ask({ limit, after }, rest)).json);
+  }
+
+  async *pages(/** @type {PageOptions} */ options = {}) {
+    do {
+      const { value, next } = await this.page(options);
+      if (Object.keys(value).length > 0) yield value;
+      options = { ...options, after: next };
+    } while (options.after);
+  }
+
+  expireItems(/** @type {unknown[]} */ items, /** @type {UpdateOptions | undefined} */ options) {
+    return this._expire(items, options);
+  }
+
+  watchSize(/** @type {Options | undefined} */ options) {
+    return this._watch({ size: true }, ({ size }) => size, options);
+  }
+
+  watchHas(/** @type {unknown} */ item, /** @type {Options | undefined} */ options) {
+    return this._watch({ contains: stringify([item]) }, ({ contains }) => contains[0], options);
+  }
+
+  watchPage(/** @type {PageOptions} */ options = {}) {
+    const { limit = PAGE_SIZE, after, ...rest } = options;
+    return this._watch({ limit, after }, (/** @type {ValueBody | undefined} */ json) => this._page(json), rest);
+  }
+}
+
+export class GrowingSet extends Collection {
+  add(/** @type {unknown[]} */ elements, /** @type {UpdateOptions | undefined} */ options) {
+    return this._write("add", elements, options);
+  }
+}
+
+export class ElementSet extends GrowingSet {
+  remove(/** @type {unknown[]} */ elements, /** @type {UpdateOptions | undefined} */ options) {
+    return this._write("remove", elements, options);
+  }
+}
+
+export class Register extends Handle {
+  set(/** @type {unknown} */ value, /** @type {UpdateOptions | undefined} */ options) {
+    return this._write("set", value, options);
+  }
+}
+
+export class Flag extends Handle {
+  enable(/** @type {UpdateOptions | undefined} */ options) {
+    return this._write("enable", true, options);
+  }
+
+  disable(/** @type {UpdateOptions | undefined} */ options) {
+    return this._write("disable", true, options);
+  }
+}
+
+export class FieldMap extends Collection {
+  update(/** @type {unknown} */ fields, /** @type {UpdateOptions | undefined} */ options) {
+    return this._write("update", fields, options);
+  }
+
+  remove(/** @type {string[]} */ names, /** @type {UpdateOptions | undefined} */ options) {
+    return this._write("remove", names, options);
+  }
+
+  async fields(/** @type {string[]} */ names, /** @type {Options | undefined} */ options) {
+    return (await this._ask({ fields: stringify(names) }, options)).json?.value ?? {};
+  }
+
+  async top(/** @type {number} */ count, /** @type {RankOptions} */ options = {}) {
+    const { order, ...rest } = options;
+    return (await this._ask({ top: String(count), order }, rest)).json?.top ?? [];
+  }
+
+  async rank(/** @type {string} */ field, /** @type {RankOptions} */ options = {}) {
+    const { order, ...rest } = options;
+    return toStanding((await this._ask({ rank: rankedName(field), order }, rest)).json);
+  }
+
+  watchTop(/** @type {number} */ count, /** @type {RankOptions} */ options = {}) {
+    const { order, ...rest } = options;
+    return this._watch({ top: String(count), order }, ({ top }) => top, rest);
+  }
+
+  watchRank(/** @type {string} */ field, /** @type {RankOptions} */ options = {}) {
+    const { order, ...rest } = options;
+    return this._watch({ rank: rankedName(field), order }, toStanding, rest);
+  }
+}
+
+export class Pair extends Collection {
+  fst(/** @type {unknown} */ operation, /** @type {UpdateOptions | undefined} */ options) {
+    return this._write("fst", operation, options);
+  }
+
+  snd(/** @type {unknown} */ operation, /** @type {UpdateOptions | undefined} */ options) {
+    return this._write("snd", operation, options);
+  }
+}
+
+/**
+ * Converts an operation to the JSON format of the HTTP API. Other validation is left to the server.
+ */
+export function toWire(/** @type {unknown} */ operation) {
+  if (!isObject(operation)) throw new TypeError("an operation must be an object");
+  const { expiresIn, expiresAt, ttlIfNone, ...rest } = operation;
+  return finishWire(Object.assign(ttlToWire({ expiresIn, expiresAt }), rest), ttlIfNone);
+}
+
+/** @returns {Record<string, any>} */
+function ttlToWire(/** @type {import("../../index.js").Expiry} */ { expiresIn, expiresAt }) {
+  return { expires_in: expiresIn, expires_at: expiresAt instanceof Date ? expiresAt.getTime() : expiresAt };
+}
+
+function finishWire(/** @type {Record<string, any>} */ wire, /** @type {unknown} */ ttlIfNone) {
+  if (ttlIfNone !== undefined && ttlIfNone !== false) wire.ttl_if_none = ttlIfNone;
+  const amount = wire.increment ?? wire.decrement;
+  if (Number.isInteger(amount) && !Number.isSafeInteger(amount)) {
+    throw new TypeError(`${amount} is not a safe integer and may have been rounded; pass a bigint`);
+  }
+  if (isObject(wire.update)) {
+    wire.update = Object.fromEntries(Object.entries(wire.update).map(([name, field]) => [name, toWire(field)]));
+  }
+  if (isObject(wire.fst)) wire.fst = toWire(wire.fst);
+  if (isObject(wire.snd)) wire.snd = toWire(wire.snd);
+  return wire;
+}
+
+/**
+ * Checks the argument of `rank`. An undefined one would be left out of the query.
+ * @param {unknown} name
+ */
+export function rankedName(name) {
+  if (typeof name !== "string") throw new TypeError("rank needs the name of a field or key");
+  return name;
+}
+
+/** @param {{rank: number | null, score: unknown, of: number}} body */
+export function toStanding({ rank, score, of }) {
+  return rank === null ? null : { rank, score, of };
+}
+
+/** @returns {value is Record<string, any>} */
+export function isObject(/** @type {unknown} */ value) {
+  return typeof value === "object" && Object.prototype.toString.call(value) === "[object Object]";
+}

@@ -1,0 +1,40 @@
+// The option `fresh`, with which a read returns every write that was acknowledged before it began.
+
+import { DayflyError } from "../base/error.js";
+
+/** The key of an internal property with the client's option `fresh`. */
+export const FRESH = Symbol.for("dayfly.fresh");
+export const FRESH_HEADER = "dayfly-fresh";
+const DATA_PATH = /^\/v1\/(data|read|keys|views\/)/;
+
+export function checkFresh(/** @type {unknown} */ fresh) {
+  if (fresh !== undefined && typeof fresh !== "boolean" && fresh !== "best-effort") {
+    throw new TypeError('fresh must be true, false or "best-effort"');
+  }
+}
+
+export function isDataPath(/** @type {string} */ path) {
+  return DATA_PATH.test(path);
+}
+
+/**
+ * Returns the value of the request header, or undefined if the request is not a fresh read.
+ * @param {{path: string, write?: boolean, stream?: boolean, until?: unknown}} request
+ * @param {unknown} fresh
+ */
+export function freshHeader({ path, write, stream, until }, fresh) {
+  checkFresh(fresh);
+  return fresh && !write && !stream && !until && isDataPath(path) ? String(fresh) : undefined;
+}
+
+/**
+ * Returns an error if a read had to be fresh, but the server ignored that.
+ * @param {string} url
+ * @param {Map<string, string>} request
+ * @param {Pick<Headers, "get">} response
+ */
+export function freshnessError(url, request, response) {
+  if (request.get(FRESH_HEADER) !== "true" || response.get(FRESH_HEADER) === "true") return undefined;
+  const remedy = `upgrade it, or make its proxy pass on the header ${FRESH_HEADER}`;
+  return new DayflyError("needs_upgrade", `${url} does not support fresh reads: ${remedy}`);
+}

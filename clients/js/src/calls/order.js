@@ -1,0 +1,200 @@
+// Makes the calls of a client on one key take effect in the order in which they were made.
+
+import { DayflyError } from "../base/error.js";
+import { isEdgeRuntime } from "../base/platform.js";
+import { Deadline } from "../base/time.js";
+
+/** @typedef {import("./claims.js").Claim} Claim */
+
+/**
+ * Once a `Map` is in V8's old generation, so is each table that it grows into, and those keep
+ * finished calls alive until a full garbage collection. A copy starts in the young generation.
+ */
+const DELETIONS_PER_MAP = 1000;
+
+/** Consecutive calls on one key that need not wait for each other. Only a key's first phase runs. */
+class Phase {
+  /** @type {Phase | undefined} */
+  next;
+  /** The number of its unfinished calls. */
+  size = 0;
+  /** @type {Ticket[] | undefined} Its calls, until it is the first phase. */
+  waiting;
+  /** @type {object | undefined} The latest group that its calls have joined. */
+  group;
+  /** The number of its unfinished calls in that group. */
+  grouped = 0;
+
+  constructor(/** @type {Claim} */ { key, mode }, /** @type {Phase | undefined} */ previous) {
+    this.key = key;
+    this.mode = mode;
+    this.previous = previous;
+    if (previous) previous.next = this;
+  }
+
+  /** Returns the group that holds all of its calls, if there is one. */
+  get commonGroup() {
+    return this.grouped === this.size ? this.group : undefined;
+  }
+}
+
+/** The queues of all keys that have unfinished calls. */
+export class Order {
+  /** @type {Map<string, Phase>} The last phase of each key. */
+  #last = new Map();
+  #deletions = 0;
+  #isEdge = isEdgeRuntime();
+  /** The number of calls that are behind another. */
+  #blocked = 0;
+  /** @type {(() => void)[]} */
+  #onUnblocked = [];
+
+  has(/** @type {string} */ key) {
+    return this.#last.size > 0 && this.#last.has(key);
+  }
+
+  /** Queues a call. Each key may occur only once. The caller must pass the result to `leave`. */
+  enter(/** @type {Claim[]} */ claims) {
+    // In an edge runtime, a request may end without finishing its calls, and cannot wake another
+    // request. Only calls with no `await` between them are known to belong to one request.
+    if (this.#isEdge && this.#last.size === 0) Promise.resolve().then(() => this.#last.clear());
+    const ticket = new Ticket(claims.map((claim) => this.#phaseFor(claim)));
+    if (ticket.isBlocked) this.#blocked++;
+    return ticket;
+  }
+
+  #phaseFor(/** @type {Claim} */ claim) {
+    const last = this.#last.get(claim.key);
+    if (last && claim.mode !== undefined && claim.mode === last.mode) return last;
+    const phase = new Phase(claim, last);
+    this.#last.set(claim.key, phase);
+    return phase;
+  }
+
+  /** Lets later calls proceed. Leaving twice is harmless. */
+  leave(/** @type {Ticket} */ ticket) {
+    if (ticket.hasLeft) return;
+    if (ticket.isBlocked) this.#noteUnblocked();
+    ticket.hasLeft = true;
+    for (const phase of ticket.phases) {
+      if (ticket.group && ticket.group === phase.group) phase.grouped--;
+      if (--phase.size === 0) this.#remove(phase);
+    }
+  }
+
+  #remove(/** @type {Phase} */ phase) {
+    const { key, previous, next } = phase;
+    if (previous) previous.next = next;
+    if (next) next.previous = previous;
+    if (next && !previous) this.#start(next);
+    if (next || this.#last.get(key) !== phase) return;
+    if (previous) this.#last.set(key, previous);
+    else this.#forget(key);
+  }
+
+  #forget(/** @type {string} */ key) {
+    this.#last.delete(key);
+    if (++this.#deletions < DELETIONS_PER_MAP + this.#last.size) return;
+    this.#last = new Map(this.#last);
+    this.#deletions = 0;
+  }
+
+  #start(/** @type {Phase} */ phase) {
+    for (const ticket of phase.waiting ?? []) if (!ticket.hasLeft && ticket.advance()) this.#noteUnblocked();
+    phase.waiting = undefined;
+  }
+
+  #noteUnblocked() {
+    if (--this.#blocked === 0) for (const resolve of this.#onUnblocked.splice(0)) resolve();
+  }
+
+  /**
+   * Returns a promise that resolves once no call is behind another, or undefined if none is.
+   * @returns {Promise<void> | undefined}
+   */
+  whenUnblocked() {
+    return this.#blocked > 0 ? new Promise((resolve) => this.#onUnblocked.push(resolve)) : undefined;
+  }
+}
+
+/** A call's place in the queues of its keys. */
+export class Ticket {
+  hasLeft = false;
+  /** @type {object | undefined} The latest group that the call has joined. */
+  group;
+  /** The number of keys on which the call is behind another. */
+  #blockers = 0;
+  /** @type {{wake: () => void, follow?: (group: object) => boolean} | undefined} */
+  #waiter;
+
+  constructor(/** @type {Phase[]} */ phases) {
+    this.phases = phases;
+    for (const phase of phases) {
+      phase.size++;
+      if (!phase.previous) continue;
+      this.#blockers++;
+      (phase.waiting ??= []).push(this);
+    }
+  }
+
+  get isBlocked() {
+    return this.#blockers > 0 && !this.hasLeft;
+  }
+
+  get hasSuccessor() {
+    return this.phases.some(({ next }) => next);
+  }
+
+  /** Notes that the call has reached the front of one queue. Returns whether it may now proceed. */
+  advance() {
+    if (--this.#blockers > 0) return false;
+    this.#waiter?.wake();
+    return true;
+  }
+
+  /**
+   * Waits until the earlier calls have finished, or until `follow` has joined their group.
+   * @param {number} limitMs
+   * @param {AbortSignal | undefined} signal
+   * @param {(group: object) => boolean} [follow] Called if one group holds all the earlier calls.
+   */
+  async wait(limitMs, signal, follow) {
+    if (!this.isBlocked || this.#follows(follow)) return;
+    const deadline = new Deadline(Math.max(1, limitMs), signal);
+    try {
+      await deadline.wait((resolve) => (this.#waiter = { wake: () => resolve(undefined), follow }));
+    } catch (error) {
+      if (signal?.aborted) throw error;
+      throw new DayflyError("timeout", "an earlier call on the same key did not finish before the deadline");
+    } finally {
+      this.#waiter = undefined;
+      deadline.clear();
+    }
+  }
+
+  /** Notes that the call has joined a group, and invites the calls behind it. */
+  join(/** @type {object} */ group) {
+    this.group = group;
+    for (const phase of this.phases) {
+      phase.grouped = phase.group === group ? phase.grouped + 1 : 1;
+      phase.group = group;
+    }
+    for (const { next, commonGroup } of this.phases) {
+      if (next && commonGroup) for (const ticket of next.waiting ?? []) ticket.#invite();
+    }
+  }
+
+  #invite() {
+    const waiter = this.#waiter;
+    if (!waiter || !this.isBlocked) return;
+    this.#waiter = undefined;
+    if (this.#follows(waiter.follow)) waiter.wake();
+    else this.#waiter = waiter;
+  }
+
+  #follows(/** @type {((group: object) => boolean) | undefined} */ follow) {
+    if (!follow) return false;
+    const [group, ...others] = this.phases.flatMap(({ previous }) => (previous ? [previous.commonGroup] : []));
+    return group !== undefined && others.every((other) => other === group) && follow(group);
+  }
+}

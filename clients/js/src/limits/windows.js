@@ -1,0 +1,103 @@
+// Counts hits per time window. The Python client stores the same data, in `_limiter.py`.
+
+import { INTERNAL_COUNTER } from "../api/handles.js";
+import { bestEffort } from "../calls/policy.js";
+
+/**
+ * @typedef {{count: number, endsAt: number}} Slot Hits that stop counting at the same time.
+ * @typedef {{slots: Slot[], endsAt: number}} Addition
+ * The slots after a hit, oldest first, and the end of the slot that holds the hit.
+ * @typedef {import("../../index.js").Dayfly} Dayfly
+ * @typedef {import("../../index.js").CallOptions} CallOptions
+ */
+
+/** The number of slots in a sliding window. */
+const SLOTS = 10;
+
+/** Returns the number of hits in all slots. */
+export function total(/** @type {Slot[]} */ slots) {
+  return slots.reduce((sum, { count }) => sum + count, 0);
+}
+
+/** One counter, whose TTL starts with the first hit. */
+export class FixedWindow {
+  constructor(/** @type {Dayfly} */ db, /** @type {string} */ key, /** @type {number} */ windowMs) {
+    /** @type {import("../api/handles.js").Counter} */
+    this.handle = Reflect.get(db, INTERNAL_COUNTER)?.(key) ?? db.pncounter(key);
+    this.windowMs = windowMs;
+  }
+
+  /** @returns {Promise<Slot[]>} */
+  async read(/** @type {CallOptions} */ options = {}) {
+    const { value, expiresAt } = await this.handle.read(options);
+    if (value <= 0) return [];
+    // A race with a deletion can remove the TTL, and a full counter would then stay full forever.
+    if (expiresAt === undefined) await this.handle.expire({ ...bestEffort(options), ...this.#ttl() });
+    return [{ count: Number(value), endsAt: expiresAt ?? Date.now() + this.windowMs }];
+  }
+
+  /** @returns {Promise<Addition>} */
+  async add(/** @type {number} */ cost, /** @type {CallOptions} */ options = {}) {
+    const operation = { expires_in: this.windowMs / 1000, increment: cost, ttl_if_none: true };
+    const { json } = await this.handle._send(operation, options);
+    // The response to a retry has no value if the window has ended since the first attempt.
+    const endsAt = json.expires_at ?? Date.now();
+    return { slots: [{ count: Math.max(cost, Number(json.value)), endsAt }], endsAt };
+  }
+
+  async refund(/** @type {number} */ cost, /** @type {number} */ endsAt, /** @type {CallOptions} */ options = {}) {
+    try {
+      await this.handle.decrement(cost, { ...options, expiresAt: endsAt, ttlIfNone: true });
+    } catch (error) {
+      // The replica rejects a deadline in the past, which keeps the refund out of the next window.
+      if (error.code !== "bad_value") throw error;
+    }
+  }
+
+  #ttl() {
+    return { expiresIn: this.windowMs / 1000, ttlIfNone: true };
+  }
+}
+
+/** A map with one counter per slot, named by the slot's `endsAt`. TTLs only remove old slots. */
+export class SlidingWindow {
+  #slotMs;
+
+  constructor(/** @type {Dayfly} */ db, /** @type {string} */ key, /** @type {number} */ windowMs) {
+    this.handle = db.map(key);
+    this.windowMs = windowMs;
+    this.#slotMs = Math.ceil(windowMs / SLOTS);
+  }
+
+  async read(/** @type {CallOptions} */ options) {
+    return currentSlots(await this.handle.get(options));
+  }
+
+  /** @returns {Promise<Addition>} */
+  async add(/** @type {number} */ cost, /** @type {CallOptions} */ options) {
+    const endsAt = Math.ceil(Date.now() / this.#slotMs) * this.#slotMs + this.windowMs;
+    return { slots: currentSlots(await this.#update(endsAt, { increment: cost }, options)), endsAt };
+  }
+
+  async refund(/** @type {number} */ cost, /** @type {number} */ endsAt, /** @type {CallOptions} */ options) {
+    await this.#update(endsAt, { decrement: cost }, options);
+  }
+
+  #update(
+    /** @type {number} */ endsAt,
+    /** @type {{increment: number} | {decrement: number}} */ change,
+    /** @type {CallOptions} */ options,
+  ) {
+    const expiresIn = (this.windowMs + this.#slotMs) / 1000;
+    return this.handle.update({ [endsAt]: { type: "pncounter", ...change, expiresIn, ttlIfNone: true } }, options);
+  }
+}
+
+/** @returns {Slot[]} */
+function currentSlots(/** @type {import("../../index.js").Fields} */ fields) {
+  const now = Date.now();
+  return Object.entries(fields)
+    .map(([name, field]) => ({ count: Number(field.pncounter), endsAt: Number(name) }))
+    .filter(({ count, endsAt }) => count > 0 && endsAt > now)
+    .sort((a, b) => a.endsAt - b.endsAt);
+}

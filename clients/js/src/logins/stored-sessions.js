@@ -1,0 +1,180 @@
+// The keys of login sessions. Python's `_logins.py` has the same layout and rules.
+
+import { checkOptions, checkStore, DayflyError } from "../base/error.js";
+import { evictingCaches } from "../cache/eviction.js";
+import { asStep, inOrder } from "../calls/claims.js";
+import { checkFresh } from "../calls/fresh.js";
+import {
+  ACCEPT_INCOMPLETE,
+  bestEffort,
+  confirmed,
+  KEEPS_RUNNING,
+  SLOW_BROKER_MS,
+  urgent,
+  URGENT_DEADLINE_MS,
+  WITH_DEADLINES,
+} from "../calls/policy.js";
+import { ignoreBusy } from "../limits/held-hits.js";
+import { RecentRenewals } from "./recent-renewals.js";
+
+/** @typedef {{text: string, expiresAt?: number}} StoredSession */
+
+const TYPES = /** @type {const} */ (["dwflag", "lwwregister"]);
+const DAY_MS = 86_400_000;
+/** How long a logout is recorded: the default retention, for which a replica may lag. */
+const LOGOUT_SECONDS = 7200;
+const UNDECIDED =
+  "this replica lacks the session, and cannot tell whether another has it: " +
+  "it is cut off from the broker, or a proxy drops the header dayfly-fresh";
+
+/**
+ * A session is two keys of the same name: a register with its text, and a disable-wins flag that
+ * says whether it is valid. Deleting the register cannot end a session, because a concurrent or
+ * later save would write it again. The flag can, because only `create` enables it.
+ *
+ * The writes of a login need the broker's confirm. A fresh read therefore finds every session, and
+ * only a fresh read can show that there is none.
+ *
+ * The methods that take an id must run inside `inOrder`, except for `touch`.
+ */
+export class StoredSessions {
+  #db;
+  #prefix;
+  #fresh;
+  /** The options of the queue, of reads, of renewals, of the writes of a login, and of all other writes. */
+  #calls;
+  #renewals = new RecentRenewals();
+
+  /**
+   * @param {import("../../index.js").Dayfly} db
+   * @param {import("../../sessions.js").SessionOptions} options
+   */
+  constructor(db, options) {
+    checkOptions(options, ["prefix", "ttlMs", "deadlineMs", "outage", "fresh"]);
+    const { prefix = "session/", ttlMs = DAY_MS, deadlineMs, outage = "existing", fresh = "best-effort" } = options;
+    checkFresh(fresh);
+    if (!["existing", "accept", "fail"].includes(outage)) {
+      throw new TypeError('outage must be "existing", "accept" or "fail"');
+    }
+    if (ttlMs === Infinity) throw new TypeError("ttlMs must be finite");
+    checkStore(db, prefix);
+    this.#db = db;
+    this.#prefix = prefix;
+    this.#fresh = fresh;
+    this.ttlMs = ttlMs;
+    const call = asStep({ deadlineMs });
+    this.#calls = {
+      // The call in front may be waiting for a slow broker.
+      queue: { deadlineMs: deadlineMs ?? URGENT_DEADLINE_MS + SLOW_BROKER_MS },
+      read: urgent(call),
+      renewal: bestEffort(call),
+      login: confirmed(outage === "accept" ? "accept" : "fail", call),
+      change: confirmed(outage === "fail" ? "fail" : "accept", call),
+    };
+  }
+
+  /**
+   * Runs a task as one call on a session.
+   * @template T
+   * @param {string} id
+   * @param {string | undefined} mode
+   * @param {() => Promise<T>} task
+   */
+  inOrder(id, mode, task) {
+    return inOrder(this.#db, [{ key: this.#prefix + id, mode }], this.#calls.queue, task);
+  }
+
+  /**
+   * Renews a session, unless that has just been done. Only a process that may be frozen after its
+   * response waits for the renewal, and sees its error.
+   */
+  async touch(/** @type {string} */ id, /** @type {number} */ expiresIn) {
+    if (this.#renewals.covers(id, expiresIn)) return;
+    const renewal = this.inOrder(id, `renew ${Math.round(expiresIn)}`, () => this.renew(id, expiresIn));
+    if (!Reflect.get(this.#db, KEEPS_RUNNING)) return renewal;
+    this.#renewals.add(id, expiresIn);
+    // The session's next request tries again.
+    renewal.catch(() => this.#renewals.delete(id));
+  }
+
+  /**
+   * Returns null if there is no such session, and throws if the replica cannot tell.
+   * @returns {Promise<StoredSession | null>}
+   */
+  async load(/** @type {string} */ id) {
+    const handles = TYPES.map((type) => ({ type, key: this.#prefix + id }));
+    for (const fresh of [this.#fresh, /** @type {const} */ ("best-effort")]) {
+      const options = { ...this.#calls.read, fresh, [WITH_DEADLINES]: true };
+      /** @type {{values: unknown[], deadlines?: (number | undefined)[], isFresh?: boolean}} */
+      const { values, deadlines, isFresh } = await this.#db.read(handles, options);
+      const [isValid, text] = values;
+      if (isValid && typeof text === "string") return { text, expiresAt: deadlines?.[1] };
+      if (isValid === false || isFresh) return null;
+    }
+    throw new DayflyError("not_yet", UNDECIDED, { status: 503 });
+  }
+
+  /** Returns true for a valid session, false after a logout, and undefined for an id that this replica lacks. */
+  async localValidity(/** @type {string} */ id) {
+    const local = { ...this.#calls.read, fresh: false, [ACCEPT_INCOMPLETE]: true };
+    const flag = await this.#db.dwflag(this.#prefix + id).read(local);
+    return flag.exists ? flag.value : undefined;
+  }
+
+  /**
+   * Stores a session's text. Only the first save may set `isFirst`, which would undo a logout.
+   * @param {string} id
+   * @param {{text: string, expiresIn: number, isFirst?: boolean, isLogin?: boolean}} save
+   */
+  async save(id, { text, expiresIn, isFirst, isLogin }) {
+    const key = this.#prefix + id;
+    this.#renewals.delete(id);
+    const flag = { type: "dwflag", key, [isFirst ? "enable" : "expire"]: true, expiresIn };
+    await this.#write([{ type: "lwwregister", key, set: text, expiresIn }, flag], isLogin);
+  }
+
+  async renew(/** @type {string} */ id, /** @type {number} */ expiresIn) {
+    const renewal = /** @type {const} */ ({ key: this.#prefix + id, expire: true, expiresIn });
+    const renewals = /** @type {const} */ (["lwwregister", "dwflag"]).map((type) => ({ type, ...renewal }));
+    // If the replica has no room for more unconfirmed writes, a later request renews the session.
+    await this.#db.batch(renewals, this.#calls.renewal).catch(ignoreBusy);
+  }
+
+  async destroy(/** @type {string} */ id, isLogin = false) {
+    const key = this.#prefix + id;
+    const data = { type: "lwwregister", key, delete: true };
+    try {
+      await this.#write([data, { type: "dwflag", key, disable: true, expiresIn: LOGOUT_SECONDS }], isLogin);
+    } catch (error) {
+      if (error.code !== "store_full") throw error;
+      // There is no room to record the logout, but a session without a flag is invalid too.
+      await this.#write([data, { type: "dwflag", key, delete: true }], isLogin);
+    }
+  }
+
+  #write(/** @type {any[]} */ operations, isLogin = false) {
+    const options = isLogin ? this.#calls.login : this.#calls.change;
+    return evictingCaches(this.#db, () => this.#db.batch(operations, options), { deadlineMs: options.deadlineMs });
+  }
+
+  /** @returns {Promise<Set<string>>} */
+  async validIds() {
+    const ids = new Set();
+    const flags = this.#db.list({ prefix: this.#prefix, type: "dwflag", limit: 1000 }, { fresh: this.#fresh });
+    for await (const { key, value } of flags) {
+      if (value) ids.add(key.slice(this.#prefix.length));
+    }
+    return ids;
+  }
+
+  /** @returns {Promise<Map<string, StoredSession>>} */
+  async all() {
+    const [ids, sessions] = [await this.validIds(), new Map()];
+    for await (const entry of this.#db.list({ prefix: this.#prefix, type: "lwwregister" })) {
+      const { key, value, expires_at: expiresAt } = /** @type {typeof entry & {expires_at?: number}} */ (entry);
+      const id = key.slice(this.#prefix.length);
+      if (ids.has(id) && typeof value === "string") sessions.set(id, { text: value, expiresAt });
+    }
+    return sessions;
+  }
+}

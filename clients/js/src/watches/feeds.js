@@ -1,0 +1,99 @@
+import { isEdgeRuntime } from "../base/platform.js";
+import { SharedFeed } from "./shared-feed.js";
+import { SingleFeed } from "./single-feed.js";
+
+/** @typedef {import("./subscription.js").Subscription} Subscription */
+
+/**
+ * @param {import("../calls/transport.js").Transport} transport
+ * @param {import("../wire/local.js").Local} [local]
+ */
+export function createFeeds(transport, local) {
+  return isEdgeRuntime() && !local ? new SeparateFeeds(transport) : new Feeds(transport, local);
+}
+
+/** Opens a connection per subscription, which ends with the request that opened it. */
+class SeparateFeeds {
+  #transport;
+  /** @type {WeakMap<Subscription, SingleFeed>} A cancelled request never removes its subscriptions. */
+  #feeds = new WeakMap();
+
+  constructor(/** @type {import("../calls/transport.js").Transport} */ transport) {
+    this.#transport = transport;
+  }
+
+  add(/** @type {Subscription} */ subscription) {
+    this.#feeds.set(subscription, new SingleFeed(this.#transport, subscription));
+  }
+
+  remove(/** @type {Subscription} */ subscription) {
+    this.#feeds.get(subscription)?.remove();
+    this.#feeds.delete(subscription);
+  }
+}
+
+/**
+ * Assigns a client's subscriptions to connections. A lone watch gets an event stream, which needs
+ * no request per change. From the second on they share a connection, since a browser has only six.
+ */
+class Feeds {
+  #transport;
+  /** @type {Map<Subscription, SingleFeed | SharedFeed>} */
+  #feeds = new Map();
+  /** @type {SharedFeed[]} */
+  #shared = [];
+  #canShare = true;
+  /** The streams of a local replica need no connection, so sharing would only delay changes. */
+  #isLocal;
+
+  /**
+   * @param {import("../calls/transport.js").Transport} transport
+   * @param {import("../wire/local.js").Local} [local]
+   */
+  constructor(transport, local) {
+    this.#transport = transport;
+    this.#isLocal = local !== undefined;
+    if (!local) return;
+    // Several clients may share the replica.
+    const closeOthers = local.onClose;
+    local.onClose = (isFailure) => {
+      closeOthers?.(isFailure);
+      for (const subscription of this.#feeds.keys()) {
+        if (isFailure || subscription.isUntil) subscription.fail(local.closedError());
+        else subscription.close();
+      }
+    };
+  }
+
+  add(/** @type {Subscription} */ subscription) {
+    if (this.#feeds.size === 0 || !this.#canShare || this.#isLocal) return this.#separate(subscription);
+    if (this.#shared.length === 0) for (const first of this.#feeds.keys()) this.#share(first);
+    this.#share(subscription);
+  }
+
+  remove(/** @type {Subscription} */ subscription) {
+    this.#feeds.get(subscription)?.remove(subscription);
+    this.#feeds.delete(subscription);
+    // The server may have been upgraded before the next watch.
+    if (this.#feeds.size === 0) [this.#shared, this.#canShare] = [[], true];
+  }
+
+  #separate(/** @type {Subscription} */ subscription) {
+    this.#feeds.get(subscription)?.remove(subscription);
+    this.#feeds.set(subscription, new SingleFeed(this.#transport, subscription));
+  }
+
+  #share(/** @type {Subscription} */ subscription) {
+    let feed = this.#shared.find((it) => it.hasRoomFor(subscription));
+    if (!feed) {
+      feed = new SharedFeed(this.#transport, (members) => {
+        this.#canShare = false;
+        for (const member of members) this.#separate(member);
+      });
+      this.#shared.push(feed);
+    }
+    this.#feeds.get(subscription)?.remove(subscription);
+    this.#feeds.set(subscription, feed);
+    feed.add(subscription);
+  }
+}

@@ -1,0 +1,70 @@
+// The consumer's side of watches and of `until`.
+
+import { aborted } from "../base/time.js";
+import { CALL_OPTIONS } from "../calls/transport.js";
+import { Subscription } from "./subscription.js";
+
+/** @typedef {import("../calls/transport.js").Transport} Transport */
+
+export const WATCH_OPTIONS = [...CALL_OPTIONS, "silenceMs"];
+
+/**
+ * Yields `pick(body)` for the current value and each change, failing over between replicas.
+ * @param {Transport} transport
+ * @param {string} path
+ * @param {import("../calls/policy.js").Options} options
+ * @param {(body: any) => any} pick
+ */
+export function watch(transport, path, options, pick) {
+  const subscription = new Subscription(path, transport.withDefaults(options), false);
+  const close = () => subscription.close();
+  const generator = (async function* () {
+    try {
+      connect(transport, subscription, options.signal, close);
+      for (let body; (body = await subscription.take());) yield pick(body);
+    } finally {
+      close();
+    }
+  })();
+  // A generator queues `return` and `throw` behind a pending `next`, so they end that wait first.
+  // The methods are bound, so that they also work on a UI framework's proxy of the generator.
+  const [next, stop, fail] = [
+    generator.next.bind(generator),
+    generator.return.bind(generator),
+    generator.throw.bind(generator),
+  ];
+  generator.next = next;
+  generator.return = (/** @type {void} */ value) => (close(), stop(value));
+  generator.throw = (/** @type {unknown} */ error) => (close(), fail(error));
+  return generator;
+}
+
+/**
+ * Sends a read. One with `until` waits on the connection that the client's watches share.
+ * @param {Transport} transport
+ * @param {{path: string, until?: boolean}} request
+ * @param {import("../calls/policy.js").Options} options
+ * @returns {Promise<{json?: any, headers?: import("../wire/http.js").ReplyHeaders}>}
+ */
+export function sendRead(transport, request, options) {
+  if (!request.until) return transport.send(request, options);
+  const subscription = new Subscription(request.path, transport.withDefaults(options), true);
+  connect(transport, subscription, options.signal, () => subscription.fail(aborted(options.signal)));
+  return subscription.take().then((json) => ({ json }));
+}
+
+/**
+ * @param {Transport} transport
+ * @param {Subscription} subscription
+ * @param {AbortSignal | undefined} signal
+ * @param {() => void} onAbort
+ */
+function connect({ feeds }, subscription, signal, onAbort) {
+  if (signal?.aborted) return onAbort();
+  signal?.addEventListener("abort", onAbort);
+  subscription.onClose = () => {
+    signal?.removeEventListener("abort", onAbort);
+    feeds.remove(subscription);
+  };
+  feeds.add(subscription);
+}

@@ -1,0 +1,69 @@
+// The request and the response of a group.
+
+import { quote } from "../base/json.js";
+import { hostPreferences, ownPreferences } from "./preferences.js";
+
+/**
+ * @typedef {import("../calls/cluster.js").Call} Call
+ * @typedef {{status: number, body?: unknown, context?: string}} CallResult
+ * @typedef {{results: CallResult[], ordered?: boolean}} GroupBody `ordered` says that the server
+ * applies no write of a group after it has deferred an earlier one to the same key.
+ */
+
+const CALL_HEADERS = ["idempotency-key", "dayfly-retry", "dayfly-observed"];
+/** Headers that may differ within a group. It gets the latest session token, which covers the others. */
+const UNSHARED_HEADERS = new Set([...CALL_HEADERS, "content-type", "dayfly-after", "dayfly-context"]);
+
+/** Returns a text that is equal for calls whose headers allow them to share a request. */
+export function sharedHeaders(/** @type {Call} */ { headers }) {
+  let text = "";
+  for (const name of headers.keys()) if (!UNSHARED_HEADERS.has(name)) text += `\n${name}:${headers.get(name)}`;
+  return text;
+}
+
+/** @returns {import("./http.js").Request} */
+export function toRequest(/** @type {Call[]} */ calls, /** @type {number} */ seconds) {
+  const call = calls[calls.length - 1];
+  const headers = new Map(call.headers).set("content-type", "application/json");
+  headers.set("prefer", hostPreferences(call, seconds));
+  for (const name of CALL_HEADERS) headers.delete(name);
+  const path = call.write ? "/v1/group/writes" : "/v1/group/reads";
+  return { method: "POST", path, headers, body: `[${calls.map(encode).join()}]`, lane: call.lane };
+}
+
+/** Keeps the text of the body, so that an idempotency key names the same request in a retry. */
+function encode(/** @type {Call} */ call) {
+  const { method, path, headers, body } = call;
+  const preferences = ownPreferences(call);
+  let own = preferences && `"prefer":"${preferences}"`;
+  for (const name of CALL_HEADERS) {
+    const value = headers.get(name);
+    if (value !== undefined) own += `${own && ","}"${name}":${quote(value)}`;
+  }
+  const rest = (own && `,"headers":{${own}}`) + (body === undefined ? "" : `,"body":${body}`);
+  return `{"method":"${method}","path":${quote(path)}${rest}}`;
+}
+
+/** @returns {GroupBody | undefined} */
+export function parseBody(/** @type {string} */ text, /** @type {(text: string) => any} */ parse) {
+  try {
+    /** @type {GroupBody} */
+    const body = parse(text);
+    return body.results.every((result) => typeof result.status === "number") ? body : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+/**
+ * @param {CallResult} result
+ * @param {import("./http.js").ReplyHeaders} headers
+ * @returns {import("./http.js").Reply | undefined}
+ */
+export function toReply({ status, body, context }, headers) {
+  // The call was not applied. Alone, it can wait for what it lacks.
+  if (status === 503) return undefined;
+  if (context === undefined) return { status, headers, json: body };
+  const get = (/** @type {string} */ name) => (name === "dayfly-context" ? context : headers.get(name));
+  return { status, headers: { get, has: (name) => get(name) !== null }, json: body };
+}

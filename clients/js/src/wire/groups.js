@@ -1,0 +1,164 @@
+// Lets concurrent calls share one request. Python's `_groups.py` has the same rules.
+
+import { DayflyError, isControlFlow } from "../base/error.js";
+import { timing } from "../base/time.js";
+import { parseBody, sharedHeaders, toReply, toRequest } from "./group-format.js";
+import { Group } from "./group.js";
+
+/**
+ * @typedef {import("../calls/cluster.js").Call} Call
+ * @typedef {import("./group.js").Dispatch} Dispatch
+ * @typedef {import("./http.js").Reply} Reply
+ */
+
+const CALLS_MAX = 128;
+/** An idle client sends this many at once, so that the server works while it prepares the rest. */
+const FIRST_CALLS_MAX = 32;
+/** The writes of a group must fit in one frame of the default size. */
+const GROUP_LENGTH_MAX = 24_000;
+const CALL_LENGTH_MAX = 8000;
+/** Bounds the search for a call's group, for example if each call has another access token. */
+const OPEN_GROUPS_MAX = 16;
+/** How long the calls to a server that lacks the route go alone. */
+const UNSUPPORTED_MS = 60_000;
+
+export function isGroupable(/** @type {Call} */ call) {
+  const { path } = call;
+  // A decrement of a bounded counter waits for a lease. For "'", see `names.js`.
+  const isKey = path.startsWith("/v1/data/") && !path.startsWith("/v1/data/bcounter/") && !path.includes("'");
+  return (isKey || path === "/v1/batch" || path === "/v1/read") && lengthOf(call) <= CALL_LENGTH_MAX;
+}
+
+export class Groups {
+  #send;
+  #parse;
+  #isLocal;
+  /** @type {Group[]} The groups that have not been sent, oldest first. */
+  #open = [];
+  /** @type {Map<string, number>} Until when a URL gets no groups. */
+  #unsupported = new Map();
+  /** @type {Map<string, boolean>} Whether the latest group at a URL was marked as `ordered`. */
+  #isOrdered = new Map();
+  #inFlight = 0;
+  #sendOpen = () => {
+    while (this.#open.length > 0) this.#close(this.#open[0]);
+  };
+
+  /**
+   * @param {import("./http.js").Send} send
+   * @param {(text: string) => any} parse
+   * @param {boolean} isLocal
+   */
+  constructor(send, parse, isLocal) {
+    this.#send = send;
+    this.#parse = parse;
+    this.#isLocal = isLocal;
+  }
+
+  isSupported(/** @type {string} */ url) {
+    return this.#unsupported.size === 0 || timing.now() >= (this.#unsupported.get(url) ?? 0);
+  }
+
+  /** Puts a call into a group. For the result, see `Group.add`. */
+  add(/** @type {Dispatch} */ dispatch) {
+    return this.#join(this.#groupFor(dispatch), dispatch);
+  }
+
+  /** Puts a write behind the earlier ones on its keys, or returns undefined if that is not safe. */
+  follow(/** @type {object} */ earlier, /** @type {Dispatch} */ dispatch) {
+    const group = this.#open.find((open) => open === earlier);
+    if (!group?.accepts(dispatch, sharedHeaders(dispatch.call)) || !this.#isOrdered.get(dispatch.url)) return undefined;
+    return this.#join(group, dispatch);
+  }
+
+  #join(/** @type {Group} */ group, /** @type {Dispatch} */ dispatch) {
+    const { call } = dispatch;
+    const reply = group.add(dispatch);
+    group.length += lengthOf(call);
+    const callsMax = this.#inFlight === 0 && !this.#isLocal ? FIRST_CALLS_MAX : CALLS_MAX;
+    if (group.members.length >= callsMax || group.length > GROUP_LENGTH_MAX) this.#close(group);
+    else if (call.write) call.ticket?.join(group);
+    return reply;
+  }
+
+  #groupFor(/** @type {Dispatch} */ dispatch) {
+    const headers = sharedHeaders(dispatch.call);
+    for (const group of this.#open)
+      if (!group.cancellation.isCancelled && group.accepts(dispatch, headers)) return group;
+    if (this.#open.length === OPEN_GROUPS_MAX) this.#close(this.#open[0]);
+    if (this.#open.length === 0) this.#schedule();
+    const group = new Group(dispatch, headers);
+    this.#open.push(group);
+    return group;
+  }
+
+  /**
+   * Counts a request as being in flight.
+   * @template T
+   * @param {Promise<T>} request
+   */
+  track(request) {
+    const finish = () => {
+      this.#inFlight--;
+      // A test's fake timers may hold back `setImmediate`.
+      this.#sendOpen();
+    };
+    this.#inFlight++;
+    request.then(finish, finish);
+    return request;
+  }
+
+  /** An idle client sends at once. A busy one first handles the I/O that is ready, which brings more calls. */
+  #schedule() {
+    if (this.#inFlight > 0) timing.onNextTurn(this.#sendOpen);
+    else Promise.resolve().then(this.#sendOpen);
+  }
+
+  #close(/** @type {Group} */ group) {
+    this.#open.splice(this.#open.indexOf(group), 1);
+    const members = group.pending();
+    if (members.length === 0) return;
+    // A lone call continues in its own asynchronous context.
+    if (members.length === 1 && !this.#mustLearnOrder(members[0].dispatch)) return members[0].resolve(undefined);
+    group.startTimer();
+    const calls = members.map(({ dispatch }) => dispatch.call);
+    this.track(this.#exchange(group, calls)).then(
+      (replies) => {
+        group.stopTimer();
+        members.forEach((member, index) => member.resolve(replies[index]));
+      },
+      (error) => {
+        group.stopTimer();
+        // A framework must interrupt each call in that call's own context.
+        members.forEach((member) => (isControlFlow(error) ? member.resolve(undefined) : member.reject(error)));
+      },
+    );
+  }
+
+  /** Only the response to a group shows whether the writes that wait behind this one may share one. */
+  #mustLearnOrder(/** @type {Dispatch} */ { url, call }) {
+    return !this.#isOrdered.has(url) && call.write && call.ticket?.hasSuccessor;
+  }
+
+  /** @returns {Promise<(Reply | undefined)[]>} */
+  async #exchange(/** @type {Group} */ group, /** @type {Call[]} */ calls) {
+    const { url, seconds } = group.first;
+    const reply = await this.#send(url, toRequest(calls, seconds), group.cancellation);
+    const { status, headers, text = "" } = reply;
+    if (status >= 500 || status === 429 || status === 408) return calls.map(() => reply);
+    const body = status === 200 ? parseBody(text, this.#parse) : undefined;
+    if (body?.results.length === calls.length) {
+      this.#isOrdered.set(url, body.ordered === true);
+      return body.results.map((result) => toReply(result, headers));
+    }
+    if (status !== 401 && !text.includes('"confirm_forbidden"'))
+      this.#unsupported.set(url, timing.now() + UNSUPPORTED_MS);
+    // Nothing was applied, and each call gets its own error if the cause was not the route.
+    if (status >= 300 || status === 0) return [];
+    throw new DayflyError("bad_answer", `unexpected response to a group of calls: ${status} ${text.slice(0, 200)}`);
+  }
+}
+
+function lengthOf(/** @type {Call} */ { path, body = "" }) {
+  return path.length + body.length;
+}
