@@ -51,11 +51,23 @@ test("a renewal", async (t) => {
       await sessions.touch(ID);
       await nextTurn();
       await sessions.touch(ID);
-      await nextTurn();
-      assert.equal(held.length, count);
+      await eventually(() => assert.equal(held.length, count));
       held.at(-1)(Response.json({ error: { code: "forbidden", message: "" } }, { status: 403 }));
       assert.equal(await sessions.get(ID), null);
+      assert.equal(held.length, count);
     }
+  });
+
+  await t.test("shares a request with those that follow shortly, until a load needs it", async (t) => {
+    t.mock.method(timing, "startTimer", () => () => {});
+    const { db, held } = holdingRenewals(url);
+    const sessions = new Sessions(db);
+    for (const digit of "012") await sessions.touch(digit.repeat(48)).then(() => nextTurn());
+    assert.equal(held.length, 0);
+    const loading = sessions.get(ID);
+    await eventually(() => assert.equal(held.length, 1));
+    held[0]();
+    assert.deepEqual([await loading, held.length], [null, 1]);
   });
 
   await t.test("is awaited in a function", async (t) => {

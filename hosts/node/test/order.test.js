@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { Sessions } from "dayfly-embedded/sessions";
 import { checkPrograms } from "../../../clients/js/test/programs.js";
 import { Host } from "../src/host.js";
 import { newCluster, open } from "./databases.js";
@@ -26,6 +27,16 @@ test("closing sends the writes that are queued behind others", async (t) => {
   await db.close();
   assert.equal((await Promise.all(writes)).length, 300);
   assert.equal(await other.lwwregister("last").get({ fresh: true }), 299);
+});
+
+test("closing sends a renewal that nothing waits for", async (t) => {
+  const cluster = newCluster();
+  const [db, other] = [await open(t, cluster), await open(t, cluster)];
+  const id = await new Sessions(db, { ttlMs: 600_000 }).create({});
+  await new Sessions(db, { ttlMs: 86_400_000 }).touch(id);
+  await db.close();
+  const { expiresAt } = await other.lwwregister(`session/${id}`).read({ fresh: true });
+  assert.ok(expiresAt > Date.now() + 3_600_000);
 });
 
 test("an invocation ends only after the writes that are queued behind others", async (t) => {

@@ -16,6 +16,7 @@ import {
 } from "../calls/policy.js";
 import { ignoreBusy } from "../limits/held-hits.js";
 import { RecentRenewals } from "./recent-renewals.js";
+import { RenewalBatch } from "./renewal-batch.js";
 
 /** @typedef {{text: string, expiresAt?: number}} StoredSession */
 
@@ -44,6 +45,8 @@ export class StoredSessions {
   /** The options of the queue, of reads, of renewals, of the writes of a login, and of all other writes. */
   #calls;
   #renewals = new RecentRenewals();
+  /** @type {RenewalBatch | undefined} */
+  #batch;
 
   /**
    * @param {import("../../index.js").Dayfly} db
@@ -81,6 +84,7 @@ export class StoredSessions {
    * @param {() => Promise<T>} task
    */
   inOrder(id, mode, task) {
+    if (this.#batch?.has(id)) this.#batch.release();
     return inOrder(this.#db, [{ key: this.#prefix + id, mode }], this.#calls.queue, task);
   }
 
@@ -90,11 +94,14 @@ export class StoredSessions {
    */
   async touch(/** @type {string} */ id, /** @type {number} */ expiresIn) {
     if (this.#renewals.covers(id, expiresIn)) return;
-    const renewal = this.inOrder(id, `renew ${Math.round(expiresIn)}`, () => this.renew(id, expiresIn));
-    if (!Reflect.get(this.#db, KEEPS_RUNNING)) return renewal;
+    const mode = `renew ${Math.round(expiresIn)}`;
+    const renew = () => this.renew(id, expiresIn);
+    if (!Reflect.get(this.#db, KEEPS_RUNNING)) return this.inOrder(id, mode, renew);
+    if (!this.#batch?.isOpen) this.#batch = new RenewalBatch(this.#db);
+    const claims = [{ key: this.#prefix + id, mode }, this.#batch.add(id)];
     this.#renewals.add(id, expiresIn);
-    // The session's next request tries again.
-    renewal.catch(() => this.#renewals.delete(id));
+    // After a failure, the session's next request tries again.
+    inOrder(this.#db, claims, this.#calls.queue, renew).catch(() => this.#renewals.delete(id));
   }
 
   /**
