@@ -138,7 +138,8 @@ class InvokedHost extends Host {
   /** Resolves once the process may be frozen, or another invocation keeps it running. */
   async endHandler() {
     // Let writes that the handler did not await reach the replica.
-    await (this.#running > 1 ? nextTurn() : this.flushCalls());
+    await nextTurn();
+    if (this.#running === 1) await this.flushCalls();
     if (--this.#running > 0) return;
     this.#calls.clear();
     this.#finishing++;

@@ -21,8 +21,8 @@ const NO_BODY = Buffer.alloc(0);
 export class LocalReplica {
   /** @type {(isFailure: boolean) => void} */
   onClose = () => {};
-  /** @type {() => Promise<void> | undefined} */
-  whenUnblocked = () => undefined;
+  /** @type {(() => Promise<void> | undefined) | undefined} */
+  whenUnblocked;
   #host;
   #cache;
   #isClosed = false;
@@ -49,7 +49,7 @@ export class LocalReplica {
   /** Lets the calls that have been made reach the replica, including those behind others on their key. */
   async flushCalls() {
     await nextTurn();
-    const unblocked = this.whenUnblocked();
+    const unblocked = this.whenUnblocked?.();
     if (!unblocked) return;
     await unblocked;
     // The last call joins a group in this turn, which may be sent in the next.

@@ -58,7 +58,8 @@ export class Transport {
     this.#options = options;
     this.#local = options[LOCAL];
     this.session = this.#cluster.session;
-    if (this.#local) this.#local.whenUnblocked = () => this.#cluster.order.whenUnblocked();
+    // Further clients of the replica are internal, and only read.
+    if (this.#local) this.#local.whenUnblocked ??= () => this.#cluster.order.whenUnblocked();
     this.feeds = createFeeds(this, this.#local);
   }
 
