@@ -93,10 +93,12 @@ for (const [transport, Adapter] of Object.entries({ library: BrokerAdapter, sock
         .gcounter("n")
         .increment(10)
         .then(() => (isConfirmed = true));
-      await reaches(a, 11);
+      // A read of the key itself would wait for this client's write, but a listing does not.
+      const listed = async () => (await a.page({ prefix: "n" })).values[0].value;
+      await eventually(async () => assert.equal(await listed(), 11));
       proxy.cut();
       await b.gcounter("n").increment(100);
-      assert.deepEqual([await a.gcounter("n").get(), isConfirmed], [11, false]);
+      assert.deepEqual([await listed(), isConfirmed], [11, false]);
       proxy.restore();
       await write;
       await Promise.all([reaches(a, 111), reaches(b, 111)]);

@@ -203,16 +203,16 @@ describe("the store", { concurrency: true }, () => {
     assert.equal(bucket.requests.filter(isCommit).length - before, 1);
   });
 
-  test("a write waits for a store that stalls, and does not hold up a read", async (t) => {
+  test("a write waits for a store that stalls, and does not hold up a read of another key", async (t) => {
     const bucket = await MemoryBucket.start(t);
     const db = await bucket.server("a");
-    await db.gcounter("n").increment();
+    await Promise.all([db.gcounter("n").increment(), db.gcounter("other").increment()]);
     await sleep(1100);
     let resume;
     const stall = new Promise((resolve) => (resume = resolve));
     bucket.intercept = () => stall;
     const write = db.gcounter("n").increment(1, { onRetry: assert.ifError });
-    assert.equal(await db.gcounter("n").get(), 1);
+    assert.equal(await db.gcounter("other").get(), 1);
     resume();
     assert.equal(await write, 2);
   });
