@@ -21,6 +21,7 @@ const NOW_MS: u64 = 1_800_000_000_000;
 const KEYS: u64 = 1_000;
 const CLIENTS: u64 = 128;
 const GROUP_CALLS: u64 = 50;
+const WINDOW_WRITERS: u64 = 24;
 
 /// A replica whose work is counted. Its clock stands still, and each write gets a separate frame.
 trait CountedReplica {
@@ -173,8 +174,8 @@ struct Datetime {
 }
 
 impl ComponentReplica {
-    fn start(component: &Component, name: &str) -> wasmtime::Result<Self> {
-        let (mut linker, mut store) = (Linker::new(component.engine()), Store::new(component.engine(), Rng::new(1)));
+    fn start(component: &Component, name: &str, seed: u64) -> wasmtime::Result<Self> {
+        let (mut linker, mut store) = (Linker::new(component.engine()), Store::new(component.engine(), Rng::new(seed)));
         let mut clock = linker.instance("wasi:clocks/wall-clock@0.2.0")?;
         clock.func_wrap("now", |_, ()| Ok((Datetime { seconds: NOW_MS / 1_000, nanoseconds: 0 },)))?;
         let mut random = linker.instance("wasi:random/random@0.2.0")?;
@@ -214,17 +215,37 @@ impl CountedReplica for ComponentReplica {
     }
 }
 
+/// Returns the mean fuel of a login, of its renewal, and of a hit in a window with many writers.
+fn ttl_fuel(component: &Component) -> wasmtime::Result<[(&'static str, u64); 3]> {
+    let mut writer = ComponentReplica::start(component, "a", 1)?;
+    let session =
+        |body: &'static str| (0..KEYS).map(move |key| post(format!("/v1/data/lwwregister/s{key}"), body.into()));
+    let login = mean_work(&mut writer, session(r#"{"set":{"user":"anna"},"expires_in":600}"#));
+    let renewal = mean_work(&mut writer, session(r#"{"expire":true,"expires_in":900}"#));
+
+    let (_, window) = writer.invoke(rate_limit_hit(0));
+    writer.confirm(window[0].0);
+    for seed in 2..=WINDOW_WRITERS {
+        let mut other = ComponentReplica::start(component, &format!("w{seed}"), seed)?;
+        other.receive(window[0].1.clone());
+        other.invoke(rate_limit_hit(0)).1.into_iter().for_each(|(_, body)| writer.receive(body));
+    }
+    let hit = mean_work(&mut writer, (0..KEYS).map(|_| rate_limit_hit(0)));
+    Ok([("login", login), ("renewal", renewal), ("shared_ttl_write", hit)])
+}
+
 #[test]
 #[ignore = "measures the shipped component: cargo xtask test --ci"]
 fn common_calls_do_at_most_a_tenth_more_work_than_recorded() -> wasmtime::Result<()> {
     let engine = Engine::new(wasmtime::Config::new().consume_fuel(true).cranelift_opt_level(OptLevel::None))?;
     let component = Component::new(&engine, dayfly_embed::COMPONENT)?;
-    let fuel = measure(ComponentReplica::start(&component, "a")?, ComponentReplica::start(&component, "b")?);
+    let fuel = measure(ComponentReplica::start(&component, "a", 1)?, ComponentReplica::start(&component, "b", 1)?);
     let allocations = measure(NativeReplica::start("a"), NativeReplica::start("b"));
     let mut counts = BTreeMap::new();
     for (unit, measured) in [("fuel", fuel), ("allocations", allocations)] {
         counts.extend(measured.map(|(call, count)| (format!("{call}_{unit}"), count)));
     }
+    counts.extend(ttl_fuel(&component)?.map(|(call, count)| (format!("{call}_fuel"), count)));
     println!("{counts:#?}");
     let recorded = golden("work", &counts);
     assert!(recorded.keys().eq(counts.keys()), "the golden file has other counts");
