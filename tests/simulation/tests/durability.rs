@@ -41,6 +41,7 @@ fn seeds_with_long_ttls_that_found_faults_pass() {
         (13_014_378, "a deleted TTL applies to a later value"),
         (13_016_685, "a deleted TTL extends a new one"),
         (14_002_078, "a deleted TTL applies to a later value"),
+        (27_062_401, "the first TTL of a renewed key captures a write after its deletion"),
     ] {
         let report = run_seeds_with_long_ttls(seed..seed + 1);
         assert!(report.violations.is_empty(), "{fault}: {report}");

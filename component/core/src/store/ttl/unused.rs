@@ -96,15 +96,14 @@ impl Ttls {
         deadlines.map(TtlEntry::from).chain(covers.map(TtlEntry::from))
     }
 
-    /// Returns replacements for the covers that the deletion of a whole key must keep for missing
-    /// values. They are markers, which found no generation, so that the next value is not captured.
-    pub fn emptied_covers(&self, store: &Store) -> Vec<(Dot, Cover)> {
+    /// Returns replacements for the covers that the deletion of a whole key has had to keep. They
+    /// are markers, which found no generation, so that the next value is not captured.
+    pub fn emptied_covers(&self) -> Vec<(Dot, Cover)> {
         if !self.values.is_empty() {
             return Vec::new();
         }
-        let awaited: BTreeSet<Dot> = self.awaiting(store).map(|entry| entry.dot).collect();
         let is_founding = |cover: &Cover| cover.time < cover.review_at && !cover.is_weak && !cover.is_fallback();
-        let emptied = self.covers.iter().filter(|entry| is_founding(&entry.cover) && awaited.contains(&entry.dot));
+        let emptied = self.covers.iter().filter(|entry| is_founding(&entry.cover));
         emptied.map(|CoverEntry { dot, cover }| (*dot, Cover { review_at: cover.time, ..cover.clone() })).collect()
     }
 
