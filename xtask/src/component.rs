@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result};
 use wit_component::ComponentEncoder;
@@ -83,6 +84,9 @@ pub fn compile(
 
 /// Writes a file unless it already has this content. Returns whether it was written.
 pub fn write_if_changed(path: &Path, bytes: &[u8]) -> Result<bool> {
+    // Two threads may build the same component, and they share the temporary name below.
+    static WRITING: Mutex<()> = Mutex::new(());
+    let _writing = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
     if fs::read(path).is_ok_and(|old| old == bytes) {
         return Ok(false);
     }
@@ -107,4 +111,24 @@ pub fn machine_paths(workspace: &Workspace, toolchain: &Toolchain) -> Result<Vec
         directories.push(sysroot.join("lib"));
     }
     Ok(directories.into_iter().map(|directory| format!("{}/", directory.display())).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{env, fs, process, thread};
+
+    use super::write_if_changed;
+
+    #[test]
+    fn threads_can_write_one_file() {
+        let path = &env::temp_dir().join(format!("dayfly-xtask-{}.wasm", process::id()));
+        thread::scope(|scope| {
+            for first in [0, 1] {
+                scope
+                    .spawn(move || (first..200_u8).for_each(|byte| _ = write_if_changed(path, &[byte; 4096]).unwrap()));
+            }
+        });
+        assert_eq!(fs::read(path).unwrap(), [199; 4096]);
+        fs::remove_file(path).unwrap();
+    }
 }
