@@ -65,7 +65,7 @@ fn killing_all_replicas_loses_no_acknowledged_write() {
 
 #[test]
 fn deleted_ttl_applies_only_through_a_value_that_survived() {
-    for seed in [280, 1_703, 2_000_492] {
+    for seed in [280, 1_703, 2_000_492, 27_042_512] {
         let report = durability::run_bucket_seeds(seed..seed + 1);
         assert!(report.violations.is_empty(), "{report}");
     }

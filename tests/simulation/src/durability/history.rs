@@ -111,7 +111,8 @@ impl KeyHistory {
                 _ if operation.acknowledged_at.is_none_or(|at| at > since) => None,
                 Action::Write(value) if !read.values.contains(&value) => self.blame_loss(operation, read, now),
                 Action::Write(_) => {
-                    let is_deleted = |at: &u64| self.has_ended(*at, operation) && !self.shows_survivor(read, *at);
+                    let is_deleted =
+                        |at: &u64| self.has_ended(*at, operation) && !self.has_survivor(read, operation, *at);
                     read.deadline.filter(is_deleted).map(|_| Invariant::DeletionEndsTtl)
                 }
                 Action::Delete => self.is_undone(operation, read).then_some(Invariant::LogoutHolds),
@@ -139,11 +140,13 @@ impl KeyHistory {
         }
     }
 
-    /// Returns whether `read` shows a value that was written under `deadline`. A value that
-    /// survives a deletion keeps its TTL, which reads may report.
-    fn shows_survivor(&self, read: &Reading, deadline: u64) -> bool {
-        let writes = read.values.iter().filter_map(|value| self.writer_of(*value));
-        writes.flat_map(|it| &it.attempts).any(|it| it.after.deadline == Some(deadline))
+    /// Returns whether a value that was written under `deadline` is in `read`, or has lost to
+    /// `write`. A value that survives a deletion keeps its TTL, which reads may report.
+    fn has_survivor(&self, read: &Reading, write: &Operation, deadline: u64) -> bool {
+        let shown = read.values.iter().filter_map(|value| self.writer_of(*value));
+        let deleted_at = self.deletions().flat_map(|it| &it.attempts).map(|it| it.at).max();
+        shown.flat_map(|it| &it.attempts).any(|it| it.after.deadline == Some(deadline))
+            || deleted_at.is_some_and(|at| self.has_lost_to_survivor(write, deadline, at))
     }
 
     /// Returns whether `write` had a TTL, and must have expired by `now`.
