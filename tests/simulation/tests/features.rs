@@ -262,7 +262,7 @@ fn write_keeps_the_ttl_of_a_value_that_is_still_missing() {
 
 #[test]
 fn collecting_a_cancelled_attempt_spares_the_other_one() {
-    assert_seeds_pass(&[101, 1123, 27_022_404]);
+    assert_seeds_pass(&[101, 1123, 27_022_404, 27_042_182]);
 }
 
 #[test]
@@ -361,6 +361,11 @@ fn total_from_before_a_ttl_does_not_join_its_writers_next_window() {
 #[test]
 fn model_accepts_late_captures_and_collections() {
     assert_seeds_pass(&[27_028_052, 27_033_868]);
+}
+
+#[test]
+fn retry_is_not_rejected_while_its_first_attempt_is_at_the_combiner() {
+    assert_seeds_pass(&[27_041_195]);
 }
 
 #[test]

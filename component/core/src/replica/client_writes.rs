@@ -71,7 +71,9 @@ impl Replica {
             None => {
                 let applied = self.check_and_apply(operations, (observed, idempotency_key, claim), is_batch, turn);
                 let AppliedWrite { after, changed } = applied.map_err(|error| match key.clone() {
-                    Some(key) => self.idempotency.reject(&mut self.node, key, error, *claim, turn),
+                    Some(key) => {
+                        self.idempotency.reject((&mut self.node, &mut self.fresh_reads), key, error, *claim, turn)
+                    }
                     None => error,
                 })?;
                 (after, changed)

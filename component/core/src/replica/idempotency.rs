@@ -11,9 +11,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::fresh_reads::FreshReads;
 use super::node::barrier::{BarrierMark, PROBE_MS};
 use super::node::{Node, found_values};
-use crate::api::BrokerNeed;
+use crate::api::{BrokerNeed, Freshness};
 use crate::error::{RequestError, Wait};
 use crate::ids::dot::Dot;
 use crate::time::{Timestamp, Turn};
@@ -27,11 +28,36 @@ use crate::wire::formats::Formats;
 const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
 const WAITING_MAX: usize = 1_000;
 
+/// A write that waits for the inbox to be drained.
+#[derive(Debug)]
+struct HeldWrite {
+    inbox: BarrierMark,
+    /// The round of fresh reads that drains the combiner's queue, if one is in use.
+    round: Option<u64>,
+    began: Timestamp,
+}
+
+impl HeldWrite {
+    fn new(node: &mut Node, now: Timestamp) -> Self {
+        Self { inbox: node.barrier.mark(), round: None, began: now }
+    }
+
+    /// Returns whether the combiner may still hold a write from before this one.
+    fn awaits_combiner(&mut self, node: &mut Node, fresh_reads: &mut FreshReads, now: Timestamp) -> bool {
+        if self.round.is_none() && node.is_direct(now) {
+            return false;
+        }
+        let outcome = fresh_reads.admit(node, (Freshness::BestEffort, BrokerNeed::Required), self.round, now);
+        let Err(RequestError::Pending(Wait::FreshRead(round))) = outcome else { return false };
+        self.round = Some(round);
+        true
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct Idempotency {
-    /// The writes whose rejection is delayed until the inbox is drained, by idempotency key, with
-    /// the start of the wait.
-    held: BTreeMap<String, (BarrierMark, Timestamp)>,
+    /// The writes whose rejection is delayed, by idempotency key.
+    held: BTreeMap<String, HeldWrite>,
     /// The idempotency keys of increments that were applied twice and still need a write to cancel
     /// the duplicate.
     duplicated: BTreeSet<String>,
@@ -48,7 +74,7 @@ impl Idempotency {
 
     /// Returns when the oldest request whose rejection is being delayed times out.
     pub fn due(&self) -> Option<Timestamp> {
-        self.held.values().map(|(_, began)| began.plus_ms(TIMEOUT_MS)).min()
+        self.held.values().map(|it| it.began.plus_ms(TIMEOUT_MS)).min()
     }
 
     pub fn release(&mut self, key: &str) {
@@ -56,7 +82,7 @@ impl Idempotency {
     }
 
     pub fn expire(&mut self, now: Timestamp) {
-        self.held.retain(|_, (_, began)| now.0.abs_diff(began.0) < TIMEOUT_MS);
+        self.held.retain(|_, it| now.0.abs_diff(it.began.0) < TIMEOUT_MS);
     }
 
     /// Rejects a write with an idempotency key that this replica has not applied yet, if the
@@ -85,7 +111,7 @@ impl Idempotency {
             if Wait::Retry.is_claimed_by(claim) || self.held.len() >= WAITING_MAX {
                 return Err(RequestError::CutOff);
             }
-            self.held.insert(key.clone(), (node.barrier.mark(), now));
+            self.held.insert(key.clone(), HeldWrite::new(node, now));
         }
         Err(RequestError::Pending(Wait::Retry))
     }
@@ -98,7 +124,7 @@ impl Idempotency {
     /// request.
     pub fn reject(
         &mut self,
-        node: &mut Node,
+        (node, fresh_reads): (&mut Node, &mut FreshReads),
         key: String,
         error: RequestError,
         claim: Option<u64>,
@@ -112,11 +138,12 @@ impl Idempotency {
         if !node.can_decide() || node.outage.is_active() || has_timed_out || self.held.len() >= WAITING_MAX {
             return RequestError::NotYet;
         }
-        let (mark, began) = waiting.unwrap_or_else(|| (node.barrier.mark(), turn.now));
-        if node.barrier.has_passed(mark) && node.inbox_check.is_verified() {
+        let mut held = waiting.unwrap_or_else(|| HeldWrite::new(node, turn.now));
+        let awaits_combiner = held.awaits_combiner(node, fresh_reads, turn.now);
+        if !awaits_combiner && node.barrier.has_passed(held.inbox) && node.inbox_check.is_verified() {
             return error;
         }
-        self.held.insert(key, (mark, began));
+        self.held.insert(key, held);
         RequestError::Pending(Wait::Retry)
     }
 

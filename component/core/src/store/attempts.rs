@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use super::{CellRef, Store};
+use super::{CellRef, EntryRef, Store};
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::structures::blocks::BlockPosition;
@@ -93,21 +93,21 @@ impl Store {
         (record != *first).then_some(*stamp)
     }
 
-    /// If `entry` cancels a duplicate increment, returns the record of that attempt. Collection
-    /// removes them together, or it would be taken for a deletion, which applies to the other
-    /// attempts too. The record stays while another increment of the attempt counts.
-    pub(super) fn record_cancelled_by(&self, entry: super::EntryRef) -> Option<Dot> {
-        let is_repeat = self.cell_of(entry).leaf == DataType::Repeat;
-        let repeat = is_repeat.then(|| Baseline::parse(self.payload(entry)).ok()).flatten()?;
-        let (record, _) = self.retries.attempt_of(repeat.up_to)?;
-        let effect = Recorded::parse(self.payload(self.entry_of(record)?))?.2?;
-        let counts = |counter: Cell, increment: Dot| {
-            let is_folded = self.effective_sums(&counter).iter().any(|sum| sum.covers(increment.writer));
-            let is_stored = increment.seq.0 > self.deleted_up_to(&counter, increment.writer);
-            (is_stored || is_folded) && !self.has_repeat(&counter, increment)
+    /// If `entry` cancels a duplicate increment whose other attempt is not among the `expired`
+    /// entries, returns the record of the duplicate. Collection removes them together, or it would
+    /// be taken for a deletion, which applies to the other attempt too.
+    pub(super) fn record_cancelled_by(&self, entry: EntryRef, expired: &[EntryRef]) -> Option<Dot> {
+        let own = Some(self.cell_of(entry)).filter(|cell| cell.leaf == DataType::Repeat)?;
+        let (record, request) = self.retries.attempt_of(Baseline::parse(self.payload(entry)).ok()?.up_to)?;
+        let stays = |((cell, writer), keys): (&(Cell, WriterId), &BTreeMap<u64, String>)| {
+            let total = self.find(cell).and_then(|found| self.entry_of_writer(found, *writer));
+            let counts = |(seq, key): (&u64, &String)| {
+                *key == request.key && !self.has_repeat(cell, Dot { writer: *writer, seq: Seq(*seq) })
+            };
+            total.is_some_and(|total| !expired.contains(&total)) && keys.iter().any(counts)
         };
-        let mut increments = effect.1.iter();
-        (!increments.any(|added| added.counter().is_some_and(|cell| counts(cell, added.dot(record))))).then_some(record)
+        let totals = self.retries.increments.iter();
+        totals.filter(|((cell, _), _)| cell.name == own.name && cell.path == own.path).any(stays).then_some(record)
     }
 
     /// Updates the retry index for an entry that was inserted, or removed if `is_removed` is set.
