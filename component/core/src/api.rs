@@ -12,7 +12,6 @@ mod export;
 mod export_line;
 mod gate;
 pub(crate) mod group;
-mod group_body;
 mod header;
 mod hex;
 mod import;

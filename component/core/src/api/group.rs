@@ -4,9 +4,14 @@
 //! The calls share the group's access token, session token, freshness and confirmation. The kind is
 //! in the path, because a host admits reads and writes by different rules.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::io::Write as _;
 
-use super::{ApiCall, ApiResponse, CallKind, body, group_body, header};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::{ApiCall, ApiResponse, CallKind, body, header};
 use crate::error::{RequestError, quoted};
 use crate::http::Request;
 use crate::types::operation::Operation;
@@ -29,6 +34,18 @@ pub struct Group {
     pub calls: Vec<Request>,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct CallBody<'b> {
+    method: String,
+    #[serde(borrow)]
+    path: Cow<'b, str>,
+    #[serde(default)]
+    headers: BTreeMap<String, String>,
+    /// Kept as text, so that an idempotency key names the same request in a group and alone.
+    body: Option<&'b RawValue>,
+}
+
 /// Builds the response.
 pub struct GroupResults {
     body: Vec<u8>,
@@ -45,16 +62,15 @@ impl Group {
         if let Some(name) = header::find_any(&request.headers, &CALL_HEADERS[..3]) {
             return Err(RequestError::BadRequest(format!("the header {name} belongs to a call, not to its group")));
         }
-        let (text, mut calls) = (body::text(request)?, Vec::new());
-        if let Err(error) = group_body::parse(text, &mut calls) {
-            let is_array = body::validated_json(request)?.get().starts_with('[');
-            let reason = format!("call {}: {}", calls.len(), quoted(&error.to_string()));
-            return Err(malformed(if is_array { &reason } else { "it is no array" }));
-        }
+        let calls = match serde_json::from_str::<Vec<&RawValue>>(body::text(request)?) {
+            Ok(calls) => calls,
+            Err(_) => return Err(body::validated_json(request).err().unwrap_or_else(|| malformed("it is no array"))),
+        };
         if !(1..=CALLS_MAX).contains(&calls.len()) {
             return Err(malformed(&format!("it has {}", calls.len())));
         }
-        Ok(Self { kind, calls })
+        let call = |(index, text)| parse_request(text).map_err(|why| malformed(&format!("call {index}: {why}")));
+        Ok(Self { kind, calls: calls.into_iter().enumerate().map(call).collect::<Result<_, _>>()? })
     }
 
     /// Checks the right to each call. If any is missing, the error is a 200 response in which the
@@ -107,6 +123,17 @@ impl GroupKind {
             _ => false,
         }
     }
+}
+
+fn parse_request(text: &RawValue) -> Result<Request, String> {
+    if !text.get().starts_with('{') {
+        return Err("it is no object".to_owned());
+    }
+    let call: CallBody<'_> = serde_json::from_str(text.get()).map_err(|error| quoted(&error.to_string()))?;
+    let (path, query) = call.path.split_once('?').unwrap_or((&call.path, ""));
+    let headers = call.headers.into_iter().collect();
+    let body = call.body.map_or_else(Vec::new, |body| body.get().into());
+    Ok(Request { method: call.method, path: path.to_owned(), query: query.to_owned(), headers, body })
 }
 
 fn malformed(reason: &str) -> RequestError {

@@ -124,7 +124,7 @@ pub fn idempotency_key(request: &Request) -> Result<Option<IdempotencyKey>, Requ
     }
     let head = [&request.method, &request.path, &request.query].map(|part| part.as_bytes());
     let digest = hash(head.into_iter().chain([&request.body[..]]));
-    Ok(Some(IdempotencyKey::new(key.to_owned(), digest).retried(is_retry)))
+    Ok(Some(IdempotencyKey { key: key.to_owned(), digest, is_retry }))
 }
 
 fn is_retry(headers: &Headers) -> Result<bool, RequestError> {

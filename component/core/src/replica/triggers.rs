@@ -321,7 +321,7 @@ impl TriggerRunner {
 
 /// Returns the idempotency key of the write of the trigger with this id.
 pub fn write_key(id: u64) -> IdempotencyKey {
-    IdempotencyKey::new(format!("{}{}", request::TRIGGER_PREFIX, id_text(id)), 0)
+    IdempotencyKey { key: format!("{}{}", request::TRIGGER_PREFIX, id_text(id)), digest: 0, is_retry: false }
 }
 
 fn write_once(

@@ -16,7 +16,7 @@ use crate::config::KeyLimits;
 use crate::error::{BatchLimit, RequestError};
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, WriterId};
-use crate::store::{CounterChange, EntryRef, Store, Write};
+use crate::store::{EntryRef, Store, Write};
 use crate::time::Timestamp;
 use crate::values::cell::DataType;
 use crate::values::payload::expiry::Expiry;
@@ -40,8 +40,6 @@ pub struct IdempotencyKey {
     /// Whether the client sent `dayfly-retry`, meaning that an earlier attempt may have been
     /// applied.
     pub is_retry: bool,
-    /// The only record of the same client, if [`Self::look_up`] has found that this key follows it.
-    previous: Option<Dot>,
 }
 
 /// Time and memory limits for idempotency records.
@@ -65,18 +63,9 @@ impl IdempotencyRetention {
 }
 
 impl IdempotencyKey {
-    /// Returns the key of a request's first attempt.
-    pub fn new(key: String, digest: u64) -> Self {
-        Self { key, digest, is_retry: false, previous: None }
-    }
-
-    /// Sets whether an earlier attempt may have been applied.
-    pub fn retried(self, is_retry: bool) -> Self {
-        Self { is_retry, ..self }
-    }
-
-    fn digest_text(&self) -> [u8; 16] {
-        std::array::from_fn(|index| b"0123456789abcdef"[(self.digest >> (60 - 4 * index)) as usize & 15])
+    fn digest_text(&self) -> String {
+        let digit = |at: u32| char::from(b"0123456789abcdef"[(self.digest >> (4 * at)) as usize & 15]);
+        (0..16).rev().map(digit).collect()
     }
 
     /// Prefixes the key with `scope`, so that the keys of different authenticated users cannot
@@ -100,7 +89,7 @@ impl IdempotencyKey {
     /// different hash.
     pub fn first_record(&self, store: &Store) -> Option<(Dot, bool)> {
         let all = records_for_key(store, &self.key).into_iter();
-        let all = all.map(|((_, dot), Recorded(_, digest, _))| (dot, digest.as_bytes() == self.digest_text()));
+        let all = all.map(|((_, dot), Recorded(_, digest, _))| (dot, digest == self.digest_text()));
         all.min_by_key(|(_, is_same)| !is_same)
     }
 
@@ -120,7 +109,11 @@ impl IdempotencyKey {
     /// Returns the sequence numbers and records of the client that generated this key. Empty unless
     /// the key is sequenced, that is, made of a client id and a sequence number.
     fn records_of_client(&self, store: &Store) -> Vec<(u64, EntryRef)> {
-        request::sequence(self.key.as_bytes()).map_or_else(Vec::new, |(client, _)| records_of(store, client))
+        let Some((client, _)) = request::sequence(self.key.as_bytes()) else { return Vec::new() };
+        let prefix = request::prefix_of_client(client);
+        let entries =
+            store.find(&request::cell()).into_iter().flat_map(|found| store.entries_with_prefix(found, &prefix));
+        entries.filter_map(|entry| Some((request::sequence_of_payload(store.payload(entry))?, entry))).collect()
     }
 
     fn sequence_number(&self) -> Option<u64> {
@@ -128,17 +121,9 @@ impl IdempotencyKey {
     }
 
     /// Returns whether this key has a sequence number, higher than any recorded for its client. If
-    /// so, the request is neither a retry nor a delayed duplicate. Notes the record to replace, which
-    /// saves [`Self::write_record`] a search.
-    pub fn look_up(&mut self, store: &Store) -> bool {
-        let Some((client, own)) = request::sequence(self.key.as_bytes()) else { return false };
-        let records = records_of(store, client);
-        let is_newest = records.iter().all(|(number, _)| *number < own);
-        self.previous = match records[..] {
-            [(_, only)] if is_newest => Some(store.dot(only)),
-            _ => None,
-        };
-        is_newest
+    /// so, the request is neither a retry nor a delayed duplicate.
+    pub fn is_newest(&self, store: &Store) -> bool {
+        self.sequence_number().is_some_and(|own| self.records_of_client(store).iter().all(|(number, _)| *number < own))
     }
 
     /// Returns whether the client has already sent an idempotency key with a higher sequence
@@ -185,7 +170,8 @@ impl IdempotencyKey {
     }
 
     fn record(&self, effect: Option<Effect>, stamp: Stamp, lifetime_ms: u64) -> Result<Vec<u8>, RequestError> {
-        let element = Recorded::encode(&self.key, &self.digest_text(), effect.as_ref());
+        let record = Recorded(self.key.clone(), self.digest_text(), effect);
+        let element = serde_json::to_vec(&record).expect("an idempotency record is serializable");
         if element.len() > PAYLOAD_MAX_BYTES {
             return Err(RequestError::BatchTooLarge(BatchLimit::IdempotencyRecord(PAYLOAD_MAX_BYTES)));
         }
@@ -201,12 +187,10 @@ impl IdempotencyKey {
         retention: IdempotencyRetention,
     ) -> Result<(), RequestError> {
         let (store, own) = (write.store(), write.first() + write.created_dots());
-        // A counter appears twice if this write deleted it between two updates. Only the last update
-        // still counts.
-        let mut counts: Vec<_> = write.counts().iter().rev().collect();
-        counts.sort_by_key(|count| &count.cell);
-        counts.dedup_by_key(|count| &count.cell);
-        let added = counts.into_iter().filter_map(|CounterChange { cell, former }| {
+        // A counter appears twice if this write deleted it between two updates. Collecting into a
+        // map keeps only the last update, which is the one that still counts.
+        let before: BTreeMap<_, _> = write.counts().iter().map(|count| (&count.cell, count.former)).collect();
+        let added = before.into_iter().filter_map(|(cell, former)| {
             let (entry, total) = counter::total_of(store, cell, write.writer())?;
             Some(Added::new(cell, own - store.dot(entry).seq.0, total - former.map_or(0, |(_, amount)| amount)))
         });
@@ -222,8 +206,7 @@ impl IdempotencyKey {
             write.skipped(),
             write.replaced_ttl(),
         );
-        let previous = self.previous.and_then(|dot| store.entry_of(dot));
-        let kind = previous.map_or_else(|| IdempotencyKeyKind::of(&self.key), |_| IdempotencyKeyKind::Sequenced);
+        let kind = IdempotencyKeyKind::of(&self.key);
         let lifetime_ms = match kind {
             IdempotencyKeyKind::Sequenced if !self.is_retry => SEQUENCED_MS,
             IdempotencyKeyKind::Sequenced | IdempotencyKeyKind::Caller => retention.window_ms,
@@ -239,26 +222,23 @@ impl IdempotencyKey {
                 return Err(RequestError::KeysFull);
             }
         }
-        let has_room = store.sequenced_key_bytes() + payload.len() <= retention.sequenced_bytes;
+        let records = self.records_of_client(store);
+        let replaced = self.replaced_records(&records);
         if is_removal || kind == IdempotencyKeyKind::Caller {
             write.lift_limit();
         }
-        if let Some(former) = previous.filter(|_| has_room) {
-            return Ok(write.renew_entry(former, &request::cell(), &payload)?);
+        if let [former] = replaced[..]
+            && write.store().sequenced_key_bytes() + payload.len() <= retention.sequenced_bytes
+        {
+            let replace = if records.len() == 1 { Write::renew_entry } else { Write::replace_entry };
+            return Ok(replace(write, former, &request::cell(), &payload)?);
         }
-        let replaced = self.replaced_records(&self.records_of_client(write.store()));
         write.drop_entries(replaced);
         if kind == IdempotencyKeyKind::Sequenced {
             make_room(write, payload.len(), retention);
         }
         Ok(write.put(&request::cell(), &payload)?)
     }
-}
-
-fn records_of(store: &Store, client: &[u8]) -> Vec<(u64, EntryRef)> {
-    let prefix = request::prefix_of_client(client);
-    let entries = store.find(&request::cell()).into_iter().flat_map(|found| store.entries_with_prefix(found, &prefix));
-    entries.filter_map(|entry| Some((request::number_after(store.payload(entry), &prefix)?, entry))).collect()
 }
 
 /// Evicts records of sequenced keys if a new one of `bytes` would exceed their part of the store.

@@ -20,7 +20,7 @@ fn replica(number: u64) -> TestReplica {
 }
 
 fn idempotency_key(key: &str) -> IdempotencyKey {
-    IdempotencyKey::new(key.into(), 1)
+    IdempotencyKey { key: key.into(), digest: 1, is_retry: false }
 }
 
 fn sequenced(number: u64) -> IdempotencyKey {
@@ -77,7 +77,7 @@ fn sequenced_key_is_collected_after_its_deadline() {
 
 #[test]
 fn retry_extends_record_to_full_window() {
-    let retry = sequenced(1).retried(true);
+    let retry = IdempotencyKey { is_retry: true, ..sequenced(1) };
     for is_applied_twice in [false, true] {
         let (mut first, mut second) = (replica(1), replica(2));
         increment(&mut first, &sequenced(1));

@@ -13,7 +13,6 @@ use crate::ids::clock::Stamp;
 use crate::ids::digest::hash;
 use crate::ids::dot::{Dot, Seq};
 use crate::values::cell::{Cell, DataType, IN_PAIR};
-use crate::values::json;
 
 const NAME: &str = "\0idempotency-key";
 
@@ -95,12 +94,6 @@ pub fn sequence(key: &[u8]) -> Option<(&[u8], u64)> {
 pub fn sequence_of_payload(payload: &[u8]) -> Option<u64> {
     let (_, rest) = split_client(DataType::Expiry.element(payload).get(KEY_OFFSET..)?)?;
     decimal(rest.split(|byte| *byte == b'"').next()?)
-}
-
-/// Returns the sequence number of a record whose element starts with `prefix`, which comes from
-/// [`prefix_of_client`].
-pub fn number_after(payload: &[u8], prefix: &[u8]) -> Option<u64> {
-    decimal(DataType::Expiry.element(payload).get(prefix.len()..)?.split(|byte| *byte == b'"').next()?)
 }
 
 /// Splits a library-generated idempotency key (`dayfly-seq:CLIENT:NUMBER`) after the colon that
@@ -274,18 +267,6 @@ impl Effect {
 }
 
 impl Recorded {
-    /// Returns the element of a record. `digest` must need no escapes.
-    pub fn encode(key: &str, digest: &[u8], effect: Option<&Effect>) -> Vec<u8> {
-        let mut head = String::with_capacity(key.len() + 96);
-        head.push('[');
-        json::push_text(&mut head, key);
-        let mut element = head.into_bytes();
-        [b",\"", digest, b"\","].iter().for_each(|part| element.extend_from_slice(part));
-        serde_json::to_writer(&mut element, &effect).expect("an effect is serializable");
-        element.push(b']');
-        element
-    }
-
     /// Decodes an idempotency record. Returns `None` if the payload is other data that was written
     /// to the same reserved key.
     pub fn parse(payload: &[u8]) -> Option<Self> {
