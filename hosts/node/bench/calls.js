@@ -64,7 +64,7 @@ async function site(/** @type {any} */ sessions, /** @type {any} */ hits) {
   return ofRequests(url, `--script=${script}`);
 }
 
-/** Makes each call in an HTTP request of its own, as a server does. */
+/** Makes each call in a separate HTTP request, as a server does. */
 async function served(/** @type {() => Promise<unknown>} */ call) {
   return ofRequests(await serve(scope, (_, response) => call().then(() => response.end())));
 }

@@ -44,7 +44,7 @@ impl ResponseOutcome {
 
 fn is_expected(request: &Parts, code: &str) -> bool {
     match code {
-        // The probe has worked. Each reason for not being ready has a metric of its own.
+        // The probe has worked. Each reason for not being ready has its own metric.
         _ if request.uri.path() == "/readyz" => true,
         // Without a threshold, a fresh read waits only for the broker and the combiner.
         "not_yet" => has_threshold(request) || !has_header(request, "dayfly-fresh", "true"),

@@ -61,7 +61,7 @@ impl ItemChecker<'_> {
         let mut fates = vec![Fate::default(); self.item.events.len()];
         self.writes().iter().for_each(|write| fates[write] = self.fate(write));
         // An increment stays for as long as a running total that includes it. One with a TTL is
-        // only in the totals of its own generation, so it cannot become free.
+        // only in the totals of its generation, so it cannot become free.
         for write in self.writes().iter().filter(|_| is_counter(self.item.address.leaf)) {
             let has_ttl = self.has_own_deadline(write);
             let inherited = if has_ttl { self.item.ttls } else { self.known.may };

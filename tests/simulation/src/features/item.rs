@@ -152,7 +152,7 @@ impl ModelItem {
         if event.deadline.is_some() {
             self.ttls |= added;
         }
-        // A replica that started from an old checkpoint has not agreed, and may continue an old TTL.
+        // A replica from an old checkpoint has not agreed, and may continue an old TTL.
         if event.seen.may.intersects(self.ttls) && !event.seen.must.contains(self.settled) {
             self.agreed_expired = EventSet::EMPTY;
         }
@@ -258,7 +258,7 @@ impl<'i> ItemChecker<'i> {
     }
 
     /// Returns whether the request that overwrote `write` has another attempt that may be dated
-    /// before it. Version 0.1.1 removes the value of such a late retry, so `write` keeps its copies.
+    /// before it. Version 0.1.1 removes the value of such a late retry, so copies must stay.
     fn seems_reordered(&self, write: usize) -> bool {
         let is_dated_before = |other| self.attempts(write).all(|it| self.event(other).clock <= self.event(it).clock);
         let overwrites = (self.item.writes & self.known.may) - self.attempts(write);

@@ -50,7 +50,7 @@ impl TimedValue {
 impl Ttls {
     /// Evaluates the value `dot`, which need not be live.
     pub fn value(&self, dot: Dot, cell_generation: u64, now: Timestamp) -> TimedValue {
-        // A cover lists the totals from before a counter's first TTL, so no deadline stands for them.
+        // The totals from before a counter's first TTL are listed by a cover, and have no deadline.
         let is_unbound = self.leaf.is_counter() && !self.is_key && cell_generation == 0 && !dot.writer.merges_ttls();
         let own = self.own_deadline(dot).filter(|_| !is_unbound);
         let mut value = TimedValue {
@@ -97,7 +97,7 @@ impl Ttls {
         }
         let written_in = written_in.map(|generation| Membership { generation, is_captured: false });
         if memberships.is_empty() {
-            // This is the usual case, and needs no allocation.
+            // This is the common case, and needs no allocation.
             return written_in.filter(|it| !it.generation.expiry.is_unbounded());
         }
         memberships.extend(written_in);
