@@ -49,6 +49,7 @@ fn seeds_that_found_faults_pass() {
         (32_586, "a deadline that is ignored still overrules an extension"),
         (34_221, "a retried expire overrides a TTL with the same timestamp"),
         (35_917, "a retried expire yields to a TTL that is then removed too"),
+        (27_040_005, "a late deletion spares a total that is being folded, but not its TTL"),
         (41_543, "the model expects a retry to find an attempt that was committed after it arrived"),
     ] {
         let report = features::run_bucket_seeds(seed..seed + 1);

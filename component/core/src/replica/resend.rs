@@ -18,9 +18,9 @@ use crate::repair::recent_roots::RecentRoots;
 use crate::store::{EntryRef, Store};
 use crate::time::{Timestamp, Turn};
 use crate::types::counter;
-use crate::values::cell::Cell;
+use crate::values::cell::{Cell, DataType};
 use crate::values::payload::fold::CounterSum;
-use crate::wire::chunk::Chunk;
+use crate::wire::chunk::{Chunk, ChunkPart};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -89,7 +89,8 @@ impl UnsentWrites {
         let unconfirmed = std::mem::take(&mut self.frozen_dots);
         let is_lost = |first: Dot| node.store.is_retired(first.writer) && node.was_folded_without(first) == Some(true);
         self.writes.retain(|UnsentWrite { kind, write, delta }| {
-            let is_known = node.store.has_seen_all(&write.dots) && !removes_any(delta, &node.store);
+            let is_applied = |part| removed_by(part, &node.store).is_empty();
+            let is_known = node.store.has_seen_all(&write.dots) && delta.parts.iter().all(is_applied);
             *kind == Kind::Withheld || !is_known || is_lost(write.first)
         });
         let Some(earlier) = node.loading.pre_freeze_store.take() else { return };
@@ -201,13 +202,11 @@ fn is_superseded(write: &PendingWrite, store: &Store) -> bool {
     store.is_retired(writer) && write.idempotency_key.as_ref().is_some_and(|it| it.is_applied_by_another(store, writer))
 }
 
-/// Returns whether `delta` removes an entry that `store` has. Peers can know all dots of a write
-/// that they never received, from the later write that replaced it.
-fn removes_any(delta: &Chunk, store: &Store) -> bool {
-    delta.parts.iter().any(|part| {
-        let removed = part.context.subtract(&part.entries.iter().map(|entry| (entry.seq, entry.seq)).collect());
-        removed.iter().any(|(low, high)| store.entries_within(part.writer, low, high).next().is_some())
-    })
+/// Returns the entries of `store` that `part` removes. Peers can know all dots of a write that they
+/// never received, from the later write that replaced it.
+fn removed_by(part: &ChunkPart, store: &Store) -> Vec<EntryRef> {
+    let removed = part.context.subtract(&part.entries.iter().map(|entry| (entry.seq, entry.seq)).collect());
+    removed.iter().flat_map(|(low, high)| store.entries_within(part.writer, low, high)).collect()
 }
 
 /// Returns the last confirmed dot of `writer` that `earlier` has and `current` lacks, or 0.
@@ -230,12 +229,13 @@ fn without_included(mut write: PendingWrite) -> Option<PendingWrite> {
 }
 
 /// Keeps `delta` from deleting counter totals that are being folded. A sum counts only while its
-/// newest total exists, and it may include older increments that the deletion never saw.
+/// newest total exists, and it may include older increments that the deletion never saw. Their keys
+/// keep their TTLs, or those totals would never expire.
 fn spare_folded_totals(store: &Store, delta: &mut Chunk) {
     let Chunk { cells, parts } = delta;
     let mut named = DotSet::default();
     parts.iter().for_each(|part| named.extend_writer(part.writer, &part.context));
-    let mut oldest_unseen = BTreeMap::new();
+    let (mut oldest_unseen, mut spared_keys) = (BTreeMap::new(), Vec::new());
     for part in parts.iter_mut().filter(|part| part.writer.rank() < store.fold_state().closed) {
         let may_be_anchor = |entry: &EntryRef| {
             let cell = store.cell_of(*entry);
@@ -244,11 +244,20 @@ fn spare_folded_totals(store: &Store, delta: &mut Chunk) {
                 && !part.entries.iter().any(|it| cells[it.cell as usize] == *cell)
                 && oldest_unseen.entry(cell).or_insert_with(find).is_some_and(|rank| rank <= part.writer.rank())
         };
-        let live = part.context.iter().flat_map(|(low, high)| store.entries_within(part.writer, low, high));
-        let spared: Intervals = live.filter(may_be_anchor).map(|it| store.dot(it).seq.0).map(|it| (it, it)).collect();
-        part.context = part.context.subtract(&spared);
+        let spared: Vec<EntryRef> = removed_by(part, store).into_iter().filter(may_be_anchor).collect();
+        spared_keys.extend(spared.iter().map(|entry| &store.cell_of(*entry).name));
+        spare(part, store, spared);
+    }
+    let is_spared_ttl = |cell: &Cell| cell.leaf == DataType::Expiry && spared_keys.contains(&&cell.name);
+    for part in parts.iter_mut() {
+        spare(part, store, removed_by(part, store).into_iter().filter(|it| is_spared_ttl(store.cell_of(*it))));
     }
     parts.retain(|part| !part.context.is_empty());
+}
+
+fn spare(part: &mut ChunkPart, store: &Store, entries: impl IntoIterator<Item = EntryRef>) {
+    let seqs = entries.into_iter().map(|entry| store.dot(entry).seq.0);
+    part.context = part.context.subtract(&seqs.map(|seq| (seq, seq)).collect());
 }
 
 /// Returns the rank of the oldest writer whose increments to `counter` are not among `named`.
