@@ -150,10 +150,10 @@ for (const [transport, Adapter] of Object.entries({ library: BrokerAdapter, sock
     check("replicas with one name and one start time lose no acknowledged write", async ({ start }, t) => {
       const [peer, now] = [await start(), Date.now()];
       const clock = t.mock.method(Date, "now", () => now);
-      const starting = [start({ name: "twin" }), start({ name: "twin" })];
+      const starting = Promise.allSettled([start({ name: "twin" }), start({ name: "twin" })]);
       await sleep(1000);
       clock.mock.restore();
-      const twins = (await Promise.allSettled(starting)).flatMap(({ value }) => value ?? []);
+      const twins = (await starting).flatMap(({ value }) => value ?? []);
       const counts = { acknowledged: 0, inDoubt: 0 };
       for (const db of [...twins, ...twins, ...twins]) {
         const { outcome } = await db
