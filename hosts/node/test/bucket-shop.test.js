@@ -11,7 +11,7 @@ import { MemoryBucket } from "./memory-bucket.js";
 
 const SEED = Number(process.env.DAYFLY_FIRST_SEED ?? 0);
 const FUNCTIONS = 8;
-const TICKETS = 8;
+const TICKETS = FUNCTIONS + 1;
 /** The failures that a contended bucket may cause. */
 const OVERLOAD = ["busy", "unconfirmed", "timeout", "not_yet", "no_rights", "no_replica"];
 
@@ -137,12 +137,14 @@ async function runShop(t, { writeIntervalMs, timeoutMs }) {
     await sleep(30);
     await platform.running(user);
   };
+  // The rush may be so contended that none of its purchases is acknowledged.
+  await platform.invoke(seeded(SEED), (db) => db.batch(purchase("early")));
   const buyers = Array.from({ length: FUNCTIONS }, (_, index) => `buyer-${index}`);
   const bought = await Promise.all(buyers.map((buyer, at) => visit(platform, seeded(SEED * 8 + at), buyer)));
-  const acknowledged = buyers.filter((_, at) => bought[at]);
+  const acknowledged = ["early", ...buyers.filter((_, at) => bought[at])];
   const calledByFunctions = called.size;
   t.diagnostic(`seed ${SEED}: functions sold ${acknowledged.length} tickets and fired ${calledByFunctions} triggers`);
-  assert.ok(acknowledged.length > 0 && calledByFunctions >= acknowledged.length, "a trigger was missed");
+  assert.ok(calledByFunctions >= acknowledged.length, "a trigger was missed");
 
   const shop = await bucket.server("shop", { triggerHosts });
   await sellRest(shop);

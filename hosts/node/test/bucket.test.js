@@ -8,7 +8,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { rateLimitStore, sessionStore } from "dayfly-embedded/express";
 import { eventually, setting } from "../../../clients/js/test/servers.js";
 import { listen } from "./http-servers.js";
-import { DENIED, MemoryBucket, SLOW_DOWN } from "./memory-bucket.js";
+import { DENIED, LOST_RACE, MemoryBucket, SLOW_DOWN } from "./memory-bucket.js";
 
 const FRESH = { fresh: true };
 const SESSION = { user: "ann", cookie: { originalMaxAge: 3_600_000 } };
@@ -18,6 +18,23 @@ const sessions = (db, options) => sessionStore({ Store: class {} }, db, options)
 const isCommit = ({ method, name }) => method === "PUT" && name === "head";
 
 describe("sessions", { concurrency: true }, () => {
+  test("a function shows a logout that has failed only once the others can see it", async (t) => {
+    const bucket = await MemoryBucket.start(t);
+    const [server, invoke] = [await bucket.server("server"), await bucket.function("function")];
+    await invoke(30_000, (db) => sessions(db).set("id", { ...SESSION }));
+    const isOwnCommit = (request) => request.user === "function" && isCommit(request);
+    bucket.intercept = (request) => (isOwnCommit(request) ? SLOW_DOWN : undefined);
+    await assert.rejects(invoke(1500, (db) => sessions(db).destroy("id")));
+    assert.equal((await sessions(server).get("id")).user, "ann");
+    // Reads overtake the commit, which loses two races.
+    let losses = 2;
+    bucket.intercept = (request) => (isOwnCommit(request) && losses-- > 0 ? LOST_RACE : undefined);
+    await invoke(30_000, async (db) => {
+      assert.equal(await sessions(db).get("id"), null);
+      assert.equal(await sessions(server).get("id"), null);
+    });
+  });
+
   test("a logout waits for a store that is slow to accept it", async (t) => {
     const bucket = await MemoryBucket.start(t);
     const [first, second] = [sessions(await bucket.server("a")), sessions(await bucket.server("b"))];

@@ -11,6 +11,7 @@ import { listen } from "./http-servers.js";
 
 const failure = (status, code) => ({ status, body: `<Error><Code>${code}</Code></Error>` });
 export const DENIED = failure(403, "AccessDenied");
+export const LOST_RACE = failure(412, "PreconditionFailed");
 export const SLOW_DOWN = failure(503, "SlowDown");
 
 export class MemoryBucket {
@@ -105,7 +106,7 @@ export class MemoryBucket {
     if (headers["content-md5"] !== createHash("md5").update(body).digest("base64")) return failure(400, "BadDigest");
     if (old && Date.now() < old.writtenAt + this.writeIntervalMs) return failure(429, "TooManyRequests");
     if (old && (headers["if-none-match"] || (headers["if-match"] ?? old.etag) !== old.etag)) {
-      return failure(412, "PreconditionFailed");
+      return LOST_RACE;
     }
     const etag = `"${createHash("md5").update(body).digest("hex")}"`;
     this.objects.set(name, { body, etag, writtenAt: Date.now() });

@@ -361,6 +361,11 @@ impl Outbox {
         self.unsettled.values().any(|unsettled| unsettled.has_failed_writes() || unsettled.is_withheld)
     }
 
+    /// Returns whether a frame with local writes has failed, and no resend has been confirmed yet.
+    pub fn has_overdue_writes(&self) -> bool {
+        self.has_failed_writes() || self.unsettled.iter().any(|(id, it)| it.first_id != *id && !it.writes.is_empty())
+    }
+
     /// Returns when the oldest unconfirmed frame with local writes was first published.
     pub fn oldest_write_at(&self) -> Option<Timestamp> {
         self.unsettled.values().filter_map(|unsettled| unsettled.written_at).min()

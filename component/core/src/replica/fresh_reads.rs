@@ -144,6 +144,11 @@ impl FreshReads {
     /// Finishes the rounds whose probes have returned, and sends the probe through the combiner.
     pub fn advance(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
         self.expire(turn.now);
+        // A client must not take a write that has failed for done. A broker returns a probe after
+        // the resent frames, but a read of a bucket overtakes them.
+        if node.bucket.is_some() && node.outbox.has_overdue_writes() {
+            return;
+        }
         // A peer uses the combiner while it sees many awake members. They may have frozen or left
         // since then, so every member counts.
         let may_combine = node.members.len() > node.config.combine_above as usize
