@@ -1,27 +1,14 @@
 //! Percent-decoding (RFC 3986, section 2.1). Malformed escapes are rejected, and unescaped
 //! characters pass through unchanged.
 
-use std::fmt;
-
 /// A percent-decoding error. Its `Display` text has no subject, so callers prefix one such as "the
 /// key".
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PercentDecodeError {
-    /// A `%` is not followed by two hexadecimal digits.
+    #[error("has a % that is not followed by two hexadecimal digits; write a literal % as %25")]
     Escape,
-    /// The decoded bytes are not valid UTF-8.
+    #[error("is not UTF-8 once percent-decoded")]
     NotUtf8,
-}
-
-impl fmt::Display for PercentDecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Escape => {
-                write!(f, "has a % that is not followed by two hexadecimal digits; write a literal % as %25")
-            }
-            Self::NotUtf8 => write!(f, "is not UTF-8 once percent-decoded"),
-        }
-    }
 }
 
 /// Decodes a path segment. `+` is a literal plus sign.

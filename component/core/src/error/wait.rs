@@ -1,15 +1,22 @@
 //! The reasons for which a host must hold a request and repeat it.
 
 /// What a request waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Wait {
     /// A decrement of a bounded counter waits for the counter lease with this id.
+    #[error("the counter lease for this decrement is still pending, so nothing was applied; send the request again")]
     Lease(u64),
     /// A fresh read waits for this round of probes.
+    #[error("this fresh read is still waiting for the broker; send the request again")]
     FreshRead(u64),
     /// A large deletion runs in slices.
+    #[error("the deletion is in progress; send the request again to wait for it")]
     Deletion,
     /// A write with an idempotency key waits for the inbox, which may hold its first attempt.
+    #[error(
+        "this replica is checking whether an earlier attempt has reached the broker, so nothing was applied; send \
+        the request again"
+    )]
     Retry,
 }
 
@@ -27,19 +34,5 @@ impl Wait {
     /// Returns whether a request that was repeated with the id `claim` has waited for this.
     pub fn is_claimed_by(self, claim: Option<u64>) -> bool {
         claim == Some(self.id())
-    }
-
-    pub(super) fn message(self) -> &'static str {
-        match self {
-            Self::Lease(_) => {
-                "the counter lease for this decrement is still pending, so nothing was applied; send the request again"
-            }
-            Self::FreshRead(_) => "this fresh read is still waiting for the broker; send the request again",
-            Self::Deletion => "the deletion is in progress; send the request again to wait for it",
-            Self::Retry => {
-                "this replica is checking whether an earlier attempt has reached the broker, so nothing was applied; \
-                send the request again"
-            }
-        }
     }
 }

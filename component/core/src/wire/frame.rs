@@ -157,18 +157,14 @@ pub struct TreePosition {
 }
 
 /// The reason why a received frame was dropped.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameDecodeError {
     /// The frame belongs to another cluster.
+    #[error("the frame belongs to another cluster")]
     OtherCluster,
     /// The frame is malformed or has another wire version.
-    Codec(CodecError),
-}
-
-impl From<CodecError> for FrameDecodeError {
-    fn from(error: CodecError) -> Self {
-        Self::Codec(error)
-    }
+    #[error(transparent)]
+    Codec(#[from] CodecError),
 }
 
 impl Frame {
