@@ -12,6 +12,7 @@ mod export;
 mod export_line;
 mod gate;
 pub(crate) mod group;
+mod group_body;
 mod header;
 mod hex;
 mod import;

@@ -4,14 +4,7 @@
 //! The calls share the group's access token, session token, freshness and confirmation. The kind is
 //! in the path, because a host admits reads and writes by different rules.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::io::Write as _;
-
-use serde::Deserialize;
-use serde_json::value::RawValue;
-
-use super::{ApiCall, ApiResponse, CallKind, body, header};
+use super::{ApiCall, ApiResponse, CallKind, body, group_body, header};
 use crate::error::{RequestError, quoted};
 use crate::http::Request;
 use crate::types::operation::Operation;
@@ -34,19 +27,8 @@ pub struct Group {
     pub calls: Vec<Request>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct CallBody<'b> {
-    method: String,
-    #[serde(borrow)]
-    path: Cow<'b, str>,
-    #[serde(default)]
-    headers: BTreeMap<String, String>,
-    /// Kept as text, so that an idempotency key names the same request in a group and alone.
-    body: Option<&'b RawValue>,
-}
-
 /// Builds the response.
+#[derive(Default)]
 pub struct GroupResults {
     body: Vec<u8>,
 }
@@ -62,15 +44,14 @@ impl Group {
         if let Some(name) = header::find_any(&request.headers, &CALL_HEADERS[..3]) {
             return Err(RequestError::BadRequest(format!("the header {name} belongs to a call, not to its group")));
         }
-        let calls = match serde_json::from_str::<Vec<&RawValue>>(body::text(request)?) {
-            Ok(calls) => calls,
-            Err(_) => return Err(body::validated_json(request).err().unwrap_or_else(|| malformed("it is no array"))),
+        let Some(calls) = group_body::parse(body::text(request)?) else {
+            let reason = group_body::describe_invalid_call(body::validated_json(request)?);
+            return Err(malformed(reason.as_deref().unwrap_or("it is no array")));
         };
         if !(1..=CALLS_MAX).contains(&calls.len()) {
             return Err(malformed(&format!("it has {}", calls.len())));
         }
-        let call = |(index, text)| parse_request(text).map_err(|why| malformed(&format!("call {index}: {why}")));
-        Ok(Self { kind, calls: calls.into_iter().enumerate().map(call).collect::<Result<_, _>>()? })
+        Ok(Self { kind, calls })
     }
 
     /// Checks the right to each call. If any is missing, the error is a 200 response in which the
@@ -125,17 +106,6 @@ impl GroupKind {
     }
 }
 
-fn parse_request(text: &RawValue) -> Result<Request, String> {
-    if !text.get().starts_with('{') {
-        return Err("it is no object".to_owned());
-    }
-    let call: CallBody<'_> = serde_json::from_str(text.get()).map_err(|error| quoted(&error.to_string()))?;
-    let (path, query) = call.path.split_once('?').unwrap_or((&call.path, ""));
-    let headers = call.headers.into_iter().collect();
-    let body = call.body.map_or_else(Vec::new, |body| body.get().into());
-    Ok(Request { method: call.method, path: path.to_owned(), query: query.to_owned(), headers, body })
-}
-
 fn malformed(reason: &str) -> RequestError {
     RequestError::BadRequest(format!(
         "the body must be an array of 1 to {CALLS_MAX} objects with method, path, and optionally headers and body; \
@@ -143,22 +113,15 @@ fn malformed(reason: &str) -> RequestError {
     ))
 }
 
-const OPENING: &[u8] = br#"{"results":["#;
-
-impl Default for GroupResults {
-    fn default() -> Self {
-        Self { body: OPENING.to_vec() }
-    }
-}
-
 impl GroupResults {
     pub fn bytes(&self) -> usize {
-        self.body.len() - OPENING.len()
+        self.body.len()
     }
 
     pub fn push(&mut self, response: &ApiResponse) {
         let separator = if self.bytes() == 0 { "" } else { "," };
-        write!(self.body, r#"{separator}{{"status":{}"#, response.status).expect("writing to a Vec cannot fail");
+        self.append(&[separator.as_bytes(), br#"{"status":"#]);
+        serde_json::to_writer(&mut self.body, &response.status).expect("writing to a Vec cannot fail");
         // A session token needs no escapes.
         if let Some((_, token)) = response.headers.iter().find(|(name, _)| name == "dayfly-context") {
             self.append(&[br#","context":""#, token.as_bytes(), b"\""]);
@@ -169,10 +132,9 @@ impl GroupResults {
         self.body.push(b'}');
     }
 
-    pub fn finish(mut self) -> ApiResponse {
+    pub fn finish(self) -> ApiResponse {
         // Up to 0.2.0, a write could overtake one that was not applied.
-        self.append(&[br#"],"ordered":true}"#]);
-        ApiResponse::json(200, self.body)
+        ApiResponse::json(200, [br#"{"results":["#, &self.body[..], br#"],"ordered":true}"#].concat())
     }
 
     fn append(&mut self, parts: &[&[u8]]) {

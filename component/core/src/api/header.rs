@@ -27,7 +27,7 @@ pub fn find_other<'h>(headers: &'h Headers, names: &[&str]) -> Option<&'h str> {
 
 /// Returns whether `prefer` has a preference that only a host can honour.
 pub fn has_host_preference(headers: &Headers) -> bool {
-    ["confirm", "outage", "wait"].into_iter().any(|name| preference(headers, name).is_some())
+    preferences(headers).any(|(name, _)| ["confirm", "outage", "wait"].iter().any(|it| name.eq_ignore_ascii_case(it)))
 }
 
 /// Strips the spaces and tabs that HTTP allows around header values.
@@ -124,7 +124,7 @@ pub fn idempotency_key(request: &Request) -> Result<Option<IdempotencyKey>, Requ
     }
     let head = [&request.method, &request.path, &request.query].map(|part| part.as_bytes());
     let digest = hash(head.into_iter().chain([&request.body[..]]));
-    Ok(Some(IdempotencyKey { key: key.to_owned(), digest, is_retry }))
+    Ok(Some(IdempotencyKey::new(key.to_owned(), digest, is_retry)))
 }
 
 fn is_retry(headers: &Headers) -> Result<bool, RequestError> {
@@ -197,11 +197,15 @@ pub enum ReturnPreference {
     Representation,
 }
 
-/// Returns the first value of a preference (RFC 7240, section 2).
+/// Returns the name and value of each preference (RFC 7240, section 2).
+fn preferences(headers: &Headers) -> impl Iterator<Item = (&str, &str)> {
+    let pairs = all(headers, "prefer").flat_map(|value| value.split(','));
+    pairs.filter_map(|it| it.split(';').next()?.split_once('=')).map(|(name, value)| (trimmed(name), trimmed(value)))
+}
+
+/// Returns the first value of a preference.
 fn preference<'a>(headers: &'a Headers, wanted: &str) -> Option<&'a str> {
-    let preferences = all(headers, "prefer").flat_map(|value| value.split(','));
-    let mut pairs = preferences.filter_map(|preference| preference.split(';').next()?.split_once('='));
-    let value = trimmed(pairs.find(|(name, _)| trimmed(name).eq_ignore_ascii_case(wanted))?.1);
+    let (_, value) = preferences(headers).find(|(name, _)| name.eq_ignore_ascii_case(wanted))?;
     Some(value.strip_prefix('"').and_then(|value| value.strip_suffix('"')).unwrap_or(value))
 }
 

@@ -94,7 +94,7 @@ impl Intervals {
             }
         }
         let from = self.spans.partition_point(|span| span.1 < low.saturating_sub(1));
-        let to = self.spans.partition_point(|span| span.0 <= high.saturating_add(1));
+        let to = from + self.spans[from..].iter().take_while(|span| span.0 <= high.saturating_add(1)).count();
         if from == to {
             self.spans.insert(from, (low, high));
             return true;
@@ -102,7 +102,9 @@ impl Intervals {
         let merged = (low.min(self.spans[from].0), high.max(self.spans[to - 1].1));
         let added = to - from > 1 || merged != self.spans[from];
         self.spans[from] = merged;
-        self.spans.drain(from + 1..to);
+        if to > from + 1 {
+            self.spans.drain(from + 1..to);
+        }
         added
     }
 
@@ -279,6 +281,14 @@ impl DotSet {
     /// Inserts a dot. Returns whether it was new.
     pub fn insert(&mut self, dot: Dot) -> bool {
         self.insert_span(dot.writer, dot.seq.0, dot.seq.0)
+    }
+
+    /// Inserts a dot. Returns the number of its writer's intervals before and after.
+    pub fn insert_counting(&mut self, dot: Dot) -> [usize; 2] {
+        let intervals = self.writers.entry(dot.writer).or_default();
+        let before = intervals.interval_count();
+        intervals.insert(dot.seq.0);
+        [before, intervals.interval_count()]
     }
 
     /// Inserts the dots `low..=high` of `writer`. Returns whether any of them was new.

@@ -26,12 +26,13 @@ impl Replica {
         operations: Vec<(String, DataType, Operation)>,
         (kind, max_bytes): (WriteResponseKind, usize),
         mut context: SessionToken,
-        (observed, idempotency_key, claim): (Option<Rc<ObservedContext>>, Option<IdempotencyKey>, &mut Option<u64>),
+        (observed, mut idempotency_key, claim): (Option<Rc<ObservedContext>>, Option<IdempotencyKey>, &mut Option<u64>),
         turn: &mut Turn<'_>,
     ) -> Result<(ApiResponse, Option<FrameId>), RequestError> {
         // Look up the idempotency key first: a retry of an applied write must succeed even if a new
         // write would now be rejected.
-        let maybe_used = idempotency_key.as_ref().filter(|it| !it.is_newest(&self.node.store));
+        let is_newest = idempotency_key.as_mut().is_some_and(|it| it.look_up(&self.node.store));
+        let maybe_used = idempotency_key.as_ref().filter(|_| !is_newest);
         let earlier = maybe_used.and_then(|it| it.first_record(&self.node.store));
         if earlier.is_some() && self.node.writer.sharing != FrameSharing::Off {
             // The response to a retry waits for the frame of its first attempt.
@@ -92,7 +93,8 @@ impl Replica {
         let mut response = match kind {
             WriteResponseKind::Value => {
                 // The client libraries that send sequenced keys also read the remaining pages.
-                let reads_pages = key.is_some_and(|key| IdempotencyKeyKind::of(&key) == IdempotencyKeyKind::Sequenced);
+                let reads_pages =
+                    is_newest || key.is_some_and(|key| IdempotencyKeyKind::of(&key) == IdempotencyKeyKind::Sequenced);
                 ApiResponse::written(
                     &self.node.store,
                     &name,

@@ -321,7 +321,7 @@ impl TriggerRunner {
 
 /// Returns the idempotency key of the write of the trigger with this id.
 pub fn write_key(id: u64) -> IdempotencyKey {
-    IdempotencyKey { key: format!("{}{}", request::TRIGGER_PREFIX, id_text(id)), digest: 0, is_retry: false }
+    IdempotencyKey::new(format!("{}{}", request::TRIGGER_PREFIX, id_text(id)), 0, false)
 }
 
 fn write_once(

@@ -53,7 +53,7 @@ pub fn member<'j>(value: &'j str, name: &str) -> Option<&'j str> {
     let found = match value.as_bytes().first()? {
         b'[' => *serde_json::from_str::<Vec<&RawValue>>(value).ok()?.get(name.parse::<usize>().ok()?)?,
         b'{' => {
-            let RawMembers(parts) = serde_json::from_str(value).ok()?;
+            let Members::<&RawValue>(parts) = serde_json::from_str(value).ok()?;
             parts.into_iter().find(|(known, _)| unescaped(known.get()).is_ok_and(|known| known == name))?.1
         }
         _ => return None,
@@ -69,13 +69,23 @@ pub fn text(content: &str) -> String {
 /// Appends `content` to `json` as a string literal, without a temporary allocation if nothing needs
 /// escaping.
 pub fn push_text(json: &mut String, content: &str) {
-    if content.bytes().any(|byte| byte < b' ' || byte == b'"' || byte == b'\\') {
+    if needs_escapes(content) {
         json.push_str(&text(content));
     } else {
         json.push('"');
         json.push_str(content);
         json.push('"');
     }
+}
+
+/// Checks eight bytes at a time.
+fn needs_escapes(content: &str) -> bool {
+    let each = |byte: u8| u64::from_le_bytes([byte; 8]);
+    let has_below = |word: u64, limit: u8| word.wrapping_sub(each(limit)) & !word & each(0x80) != 0;
+    let is_escaped = |word| has_below(word, b' ') | has_below(word ^ each(b'"'), 1) | has_below(word ^ each(b'\\'), 1);
+    let (words, rest) = content.as_bytes().as_chunks();
+    words.iter().map(|word| u64::from_le_bytes(*word)).any(is_escaped)
+        || rest.iter().any(|byte| matches!(byte, ..b' ' | b'"' | b'\\'))
 }
 
 /// Parses JSON without depth or memory limits. The caller must know that the input is bounded.
@@ -143,7 +153,7 @@ impl<'j> Json<'j> {
                 )
             }
             b'{' => {
-                let RawMembers(parts) = serde_json::from_str(text).expect("the grammar was checked");
+                let Members::<&RawValue>(parts) = serde_json::from_str(text).expect("the grammar was checked");
                 let mut read = |(name, value): (&'j RawValue, &'j RawValue)| {
                     Ok((unescaped(name.get())?, Self::read_part(value, levels - 1, remaining_bytes)?))
                 };
@@ -221,28 +231,28 @@ pub fn unescaped(json: &str) -> Result<Cow<'_, str>, RequestError> {
     })
 }
 
-/// The unparsed names and values of a JSON object, in input order and including duplicates.
-struct RawMembers<'j>(Vec<(&'j RawValue, &'j RawValue)>);
+/// The names and values of a JSON object, in input order and including duplicates.
+#[derive(Default)]
+pub struct Members<T>(pub Vec<(T, T)>);
 
-impl<'de> Deserialize<'de> for RawMembers<'de> {
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Members<T> {
     fn deserialize<D: Deserializer<'de>>(json: D) -> Result<Self, D::Error> {
-        struct Collect;
-        impl<'de> Visitor<'de> for Collect {
-            type Value = RawMembers<'de>;
+        json.deserialize_map(Self(Vec::new()))
+    }
+}
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an object")
-            }
+impl<'de, T: Deserialize<'de>> Visitor<'de> for Members<T> {
+    type Value = Self;
 
-            fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<RawMembers<'de>, A::Error> {
-                let mut parts = Vec::new();
-                while let Some(part) = members.next_entry()? {
-                    parts.push(part);
-                }
-                Ok(RawMembers(parts))
-            }
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut members: A) -> Result<Self, A::Error> {
+        while let Some(member) = members.next_entry()? {
+            self.0.push(member);
         }
-        json.deserialize_map(Collect)
+        Ok(self)
     }
 }
 

@@ -20,7 +20,7 @@ fn replica(number: u64) -> TestReplica {
 }
 
 fn idempotency_key(key: &str) -> IdempotencyKey {
-    IdempotencyKey { key: key.into(), digest: 1, is_retry: false }
+    IdempotencyKey::new(key.into(), 1, false)
 }
 
 fn sequenced(number: u64) -> IdempotencyKey {

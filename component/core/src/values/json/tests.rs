@@ -117,3 +117,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn each_character_is_escaped_at_each_position() {
+    for (character, position) in ('\0'..='\u{100}').flat_map(|character| (0..19).map(move |at| (character, at))) {
+        let mut content = "#]!".repeat(6);
+        content.insert(position, character);
+        let mut json = String::new();
+        push_text(&mut json, &content);
+        assert_eq!(json, serde_json::to_string(&content).unwrap());
+    }
+}
