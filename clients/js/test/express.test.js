@@ -116,8 +116,10 @@ test("express-session on two replicas", async (t) => {
     const keys = [db.dwflag(`slides/${user.id}`), db.lwwregister(`slides/${user.id}`)];
     for (const key of keys) await key.expire({ expiresIn: 600 });
     await converge();
-    await second(touch).then(converge);
-    for (const key of keys) assert((await key.read()).expiresAt > Date.now() + 600_000);
+    await second(touch);
+    // A page does not wait for its renewal.
+    for (const key of keys) await eventually(async () => assert((await key.read()).expiresAt > Date.now() + 600_000));
+    await converge();
     assert.deepEqual((await a.store.get(user.id)).cart, ["pears"]);
   });
 

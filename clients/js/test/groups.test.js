@@ -49,6 +49,31 @@ test("concurrent calls", async (t) => {
     assert.equal(single.paths.length, 3);
   });
 
+  await t.test("form a group again after their responses have arrived one by one", async () => {
+    const [paths, responses] = [[], []];
+    const hold = (to, init) => (paths.push(new URL(to).pathname), isGroup(to) ? fetch(to, init) : lone());
+    let lone = () => new Promise((resolve) => responses.push(resolve));
+    const db = new Dayfly(url, { ...LONG_TIMEOUTS, fetch: hold });
+    const callers = [];
+    for (let index = 0; index < 4; index++) {
+      callers.push(
+        db
+          .gcounter(`lone${index}`)
+          .get()
+          .then(() => db.gcounter("none").get()),
+      );
+      await eventually(() => assert.equal(responses.length, index + 1));
+    }
+    lone = async () => Response.json({ value: 1 });
+    // Each response and its caller finish before the next one, in one turn of the event loop.
+    for (const respond of responses.splice(0)) {
+      respond({ status: 200, ok: true, headers: new Headers(), text: async () => '{"value":1}' });
+      for (let tasks = 0; tasks < 100; tasks++) await undefined;
+    }
+    await Promise.all(callers);
+    assert.equal(paths[4], "/v1/group/reads");
+  });
+
   await t.test("are divided by number and size", async () => {
     const { db, paths } = spy(url);
     assert.equal(new Set(await Promise.all(times(1000, () => db.gcounter("c").increment()))).size, 1000);

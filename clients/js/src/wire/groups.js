@@ -99,9 +99,8 @@ export class Groups {
    */
   track(request) {
     const finish = () => {
-      this.#inFlight--;
       // A test's fake timers may hold back `setImmediate`.
-      this.#sendOpen();
+      if (--this.#inFlight === 0) this.#sendOpen();
     };
     this.#inFlight++;
     request.then(finish, finish);
