@@ -19,7 +19,7 @@ use std::cell::{Cell, RefCell};
 use bindings::exports::dayfly::replica::types::Effects;
 use bindings::exports::dayfly::replica::{
     access, api, bucket, bursts, calls, changes, checkpoint, folding, idempotency, identity, inbox, journal, leases,
-    lifecycle, log_check, moving, outbox, overlay, pipeline, shared_store,
+    lifecycle, log_check, moving, outbox, overlay, pipeline, resends, shared_store,
 };
 use dayfly_core::api::{AuthGate, Authorized};
 use dayfly_core::config::KeyLimits;
@@ -90,6 +90,12 @@ impl outbox::Guest for ReplicaComponent {
     fn settle(receipts: Vec<outbox::Receipt>) -> Effects {
         let receipts: Vec<Receipt> = receipts.into_iter().map(Receipt::from).collect();
         with_replica(|replica, turn| replica.settle(&receipts, turn)).into()
+    }
+}
+
+impl resends::Guest for ReplicaComponent {
+    fn latest() -> Vec<(u64, u64)> {
+        with_replica(|replica, _| replica.latest_resend().iter().map(|(former, new)| (former.0, new.0)).collect())
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use dayfly_common::http::HostError;
 use dayfly_common::settings::unknown_variables;
 use dayfly_runtime::replica::api::Request;
-use dayfly_runtime::{HostRuntime, parse_headers, wit};
+use dayfly_runtime::{HostRuntime, RuntimeSettings, parse_headers, wit};
 
 thread_local! {
     /// `None` until `start` succeeds. Calls never overlap, so borrows cannot conflict.
@@ -22,6 +22,22 @@ fn with_started_runtime<T>(call: impl FnOnce(&mut HostRuntime) -> T) -> T {
     RUNTIME.with_borrow_mut(|runtime| call(runtime.as_mut().expect("the host must call `start` first")))
 }
 
+fn start_with(
+    read: fn(&wit::Options) -> Result<RuntimeSettings, String>,
+    options: wit::Options,
+) -> Result<String, String> {
+    RUNTIME.with_borrow_mut(|runtime| match runtime {
+        Some(_) => Err("this instance has already been started".to_owned()),
+        None => {
+            let runtime = runtime.insert(HostRuntime::new(read(&options)?)?);
+            for warning in unknown_variables(options.environment.into_iter().map(|(name, _)| name)) {
+                runtime.log("warn", warning);
+            }
+            Ok(runtime.name.clone())
+        }
+    })
+}
+
 struct HostComponent;
 
 #[cfg(target_family = "wasm")]
@@ -29,16 +45,11 @@ dayfly_runtime::bindings::export!(HostComponent with_types_in dayfly_runtime::bi
 
 impl wit::Guest for HostComponent {
     fn start(options: wit::Options) -> Result<String, String> {
-        RUNTIME.with_borrow_mut(|runtime| match runtime {
-            Some(_) => Err("this instance has already been started".to_owned()),
-            None => {
-                let runtime = runtime.insert(HostRuntime::new(options::read(&options)?)?);
-                for warning in unknown_variables(options.environment.into_iter().map(|(name, _)| name)) {
-                    runtime.log("warn", warning);
-                }
-                Ok(runtime.name.clone())
-            }
-        })
+        start_with(options::read, options)
+    }
+
+    fn start_on_demand(options: wit::Options) -> Result<String, String> {
+        start_with(options::read_on_demand, options)
     }
 
     fn setting(name: String) -> Option<String> {

@@ -1,7 +1,7 @@
 //! Reads the settings from the options of `start` and from environment variables.
 
 use dayfly_common::settings::{
-    EMBEDDED, ReplicaSettings, Setting, SettingOrigin, SettingValues, closest, environment_variable, table,
+    EMBEDDED, ReplicaSettings, SPIN, Setting, SettingOrigin, SettingValues, closest, environment_variable, table,
 };
 use dayfly_runtime::wit::{Options, Scheduling};
 use dayfly_runtime::{CredentialSource, HostPlatform, ProcessModel, RuntimeSettings};
@@ -10,39 +10,59 @@ const BUCKET_VARIABLES: [&str; 4] = ["AWS_REGION", "AWS_DEFAULT_REGION", "AWS_EN
 
 pub fn read(options: &Options) -> Result<RuntimeSettings, String> {
     options.settings.iter().try_for_each(|(name, _)| check_name(name))?;
-    options.settings.iter().filter(|(_, value)| value.is_empty()).try_for_each(|(name, _)| check_empty(name))?;
-    let variable = |name: &str| {
-        let (_, value) = options.environment.iter().find(|(other, _)| other == name)?;
-        Some(value.clone()).filter(|it| !it.is_empty())
-    };
     // A variable that limits `dayfly node` must not silently lose its effect here.
     for name in table::used_by("node").flat_map(|setting| setting.names) {
         let set = environment_variable(name);
-        if variable(&set).is_some() {
+        if variable(options, &set).is_some() {
             check_name(name).map_err(|reason| format!("{reason} (from environment {set})"))?;
         }
     }
-    let has_invocations = options.scheduling == Scheduling::Invocations;
-    let values = SettingValues::read(EMBEDDED, |name| {
+    let (values, has_invocations) = (read_values(options, EMBEDDED)?, options.scheduling == Scheduling::Invocations);
+    check_combinations(&values, &ReplicaSettings::new(&values)?, has_invocations)?;
+    let process = if has_invocations { ProcessModel::Invocations } else { ProcessModel::Continuous };
+    RuntimeSettings::new(values, platform(options, process))
+}
+
+pub fn read_on_demand(options: &Options) -> Result<RuntimeSettings, String> {
+    let is_known = |name: &str| find(name).is_some_and(|setting| setting.is_used_by(SPIN));
+    if let Some((name, _)) = options.settings.iter().find(|(name, _)| !is_known(name)) {
+        return Err(format!("{} is not a setting of an instance that runs on demand", name.escape_debug()));
+    }
+    let values = read_values(options, SPIN)?;
+    values.required_text(&table::BROKER)?;
+    RuntimeSettings::new(values, platform(options, ProcessModel::OnDemand))
+}
+
+fn read_values(options: &Options, user: &'static str) -> Result<SettingValues, String> {
+    options.settings.iter().filter(|(_, value)| value.is_empty()).try_for_each(|(name, _)| check_empty(name))?;
+    let values = SettingValues::read(user, |name| {
         let setting = find(name)?;
         // An option overrides the variables of all aliases of its setting.
         let given = match options.settings.iter().rfind(|(other, _)| setting.names.contains(&&**other)) {
             Some((name, value)) => Some(value.clone()).filter(|it| !it.is_empty()).zip(Some(name.clone())),
-            None => variable(&environment_variable(name)).zip(Some(environment_variable(name))),
+            None => variable(options, &environment_variable(name)).zip(Some(environment_variable(name))),
         };
         given.map(|(value, name)| (value, SettingOrigin::Variable(name)))
     })?;
-    check_combinations(&values, &ReplicaSettings::new(&values)?, has_invocations)?;
-    let platform = HostPlatform {
+    Ok(values)
+}
+
+fn platform(options: &Options, process: ProcessModel) -> HostPlatform {
+    let variable = |name: &str| variable(options, name);
+    HostPlatform {
         host: options.host.clone(),
         component_hash: options.component_hash.clone(),
-        process: if has_invocations { ProcessModel::Invocations } else { ProcessModel::Continuous },
+        process,
         transport: options.transport,
-        region: variable("AWS_REGION").filter(|_| has_invocations),
+        region: variable("AWS_REGION").filter(|_| process == ProcessModel::Invocations),
         credentials: CredentialSource::find(variable),
         bucket_variables: BUCKET_VARIABLES.iter().filter_map(|it| Some(((*it).to_owned(), variable(it)?))).collect(),
-    };
-    RuntimeSettings::new(values, platform)
+    }
+}
+
+fn variable(options: &Options, name: &str) -> Option<String> {
+    let (_, value) = options.environment.iter().find(|(other, _)| other == name)?;
+    Some(value.clone()).filter(|it| !it.is_empty())
 }
 
 /// Returns the value of a setting. Keys are masked.

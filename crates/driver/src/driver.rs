@@ -6,6 +6,7 @@ mod handover;
 mod outage;
 mod pipeline;
 mod polling;
+mod resends;
 mod short;
 mod store;
 mod turn;
@@ -17,7 +18,7 @@ use dayfly_amqp::{LogCursor, LogPosition, Source};
 
 use self::handover::Handover;
 pub use self::handover::PeerStatus;
-pub use self::outage::BEST_EFFORT_WAIT;
+pub use self::outage::{BEST_EFFORT_WAIT, EAGER_WAIT};
 pub use self::polling::Recency;
 use self::polling::{PollingState, QueuedRequest};
 pub use self::short::ShortPolicy;
@@ -26,7 +27,7 @@ pub use self::store::{StoreCondition, Throttling};
 use crate::backoff::Backoff;
 use crate::confirm_watch::ConfirmWatch;
 use crate::drain::DrainProgress;
-use crate::frames::Frames;
+use crate::frames::{Fingerprint, Frames, PublishedFrame};
 use crate::group_commit::GroupCommit;
 use crate::host::{BrokerOutcome, Effects, FrameId, Host, Now, Receipt, Timestamp};
 use crate::log_replay::LogReplay;
@@ -153,6 +154,15 @@ pub struct Driver<H: Host> {
     /// Whether the component still has to be notified that the broker log may have lost data.
     log_may_be_lost: bool,
     backoff: Backoff,
+    /// See [`Driver::reconnect_eagerly`].
+    is_eager: bool,
+    /// Set from the loss of a working connection until the first attempt to replace it has ended.
+    /// Holds the time after which that attempt counts as failed.
+    reconnect_deadline: Option<Duration>,
+    /// Whether the component has been notified of the present outage.
+    has_reported_outage: bool,
+    /// The awaited frames that were lost with their connection, and may just have been resent.
+    lost_frames: Vec<FrameId>,
     /// Index of the next step to run in `STEPS`.
     step: usize,
     /// Whether the current task invokes the first of `requests`.
@@ -234,6 +244,10 @@ impl<H: Host> Driver<H> {
             has_lost_link: false,
             log_may_be_lost: false,
             backoff: Backoff::default(),
+            is_eager: false,
+            reconnect_deadline: None,
+            has_reported_outage: false,
+            lost_frames: Vec::new(),
             step: 0,
             is_serving_queue: false,
             actions: VecDeque::new(),
@@ -323,7 +337,9 @@ impl<H: Host> Driver<H> {
         let served = std::mem::replace(&mut self.serves_anyone, effects.serve_anyone);
         let is_linked = self.is_linked();
         for frame in &effects.frames {
-            self.frames.add(H::frame_id(frame), is_linked.then_some(now.steady));
+            let published =
+                || PublishedFrame { at: now.steady, fingerprint: H::frame_content(frame).map(Fingerprint::of) };
+            self.frames.add(H::frame_id(frame), is_linked.then(published));
         }
         // Nothing can be published or acknowledged while disconnected. The frames recorded above
         // are reported to the component as failed after reconnecting.
@@ -355,7 +371,7 @@ impl<H: Host> Driver<H> {
     /// to process before serving requests.
     pub fn linked(&mut self, backlog: usize, now: Now) {
         (self.link, self.is_cut_off, self.was_rejected) = (ConnectionPhase::Up, false, false);
-        self.is_attached = true;
+        (self.is_attached, self.reconnect_deadline) = (true, None);
         self.renew_wanted_poll();
         let until = now.steady + CATCH_UP_MAX;
         self.catch_up = (backlog > 0).then_some(CatchUp {
@@ -382,11 +398,15 @@ impl<H: Host> Driver<H> {
     /// Reports that the connection was lost or that a connection attempt failed. `jitter` is a
     /// random number between 0 and 1, used for the reconnect delay.
     pub fn unlinked(&mut self, jitter: f64, now: Now) {
+        let was_working = self.is_linked() && self.polling.is_none() && !self.has_outage(now);
+        self.reconnect_deadline = was_working.then_some(now.steady + outage::RECONNECT_WAIT);
         self.has_lost_link |= self.is_linked();
         self.is_cut_off = true;
-        let delay = self.backoff.pause(jitter);
+        let delay = self.backoff.pause(jitter).min(if self.is_eager { outage::EAGER_PAUSE } else { Duration::MAX });
         self.forget_link(now.steady + delay);
-        if let (DriverPhase::Waking { timeout, .. }, Some(_)) = (&mut self.phase, &self.short) {
+        if let DriverPhase::Waking { timeout, .. } = &mut self.phase
+            && (self.short.is_some() || self.is_eager)
+        {
             // During an outage, waiting for further attempts would delay every invocation.
             *timeout = now.steady;
         }
@@ -444,6 +464,7 @@ impl<H: Host> Driver<H> {
     /// Reports a message delivered from a queue. `tag` is the delivery tag used to acknowledge it.
     pub fn delivered(&mut self, source: Source, tag: u64, body: H::Body, now: Now) {
         self.backoff.reset();
+        self.note_echo(&body, now);
         if self.takes_messages() {
             self.messages.deliver(source, tag, body);
             self.idle_since = now.steady;
@@ -515,7 +536,7 @@ impl<H: Host> Driver<H> {
 
     /// Holds a response until the broker confirms frame `id`.
     pub fn respond_after(&mut self, id: FrameId, response: H::Answer, now: Now) {
-        self.responses.add(id, now.steady + self.policy.confirm, response);
+        self.responses.add(id, now.steady + self.policy.confirm, None, response);
         self.group_commit.note_write();
     }
 
@@ -563,7 +584,8 @@ impl<H: Host> Driver<H> {
                     self.link = ConnectionPhase::Down(now.steady);
                     self.backoff = Backoff::default();
                 }
-                self.phase = DriverPhase::Waking { until, timeout: now.steady + BROKER_WAIT };
+                let wait = if self.is_eager { EAGER_WAIT } else { BROKER_WAIT };
+                self.phase = DriverPhase::Waking { until, timeout: now.steady + wait };
             }
             DriverPhase::Waking { .. } | DriverPhase::Awake | DriverPhase::Draining(_) => {
                 self.extend_until = until.or_else(|| Some(now.wall + self.policy.lease.span()?));

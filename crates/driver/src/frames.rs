@@ -1,15 +1,37 @@
 //! Tracks outgoing frames until the broker confirms or rejects them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use crate::host::{BrokerOutcome, FrameId, Receipt};
 
+/// How many bytes at each end of a frame identify it. They hold its sender and its latest write.
+const SAMPLE_BYTES: usize = 96;
+
+/// Recognizes a frame by its bytes. A false match would only end a best-effort wait early.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Fingerprint(u64);
+
+impl Fingerprint {
+    pub(crate) fn of(bytes: &[u8]) -> Self {
+        let (sample, mut hasher) = (SAMPLE_BYTES.min(bytes.len()), DefaultHasher::new());
+        (bytes.len(), &bytes[..sample], &bytes[bytes.len() - sample..]).hash(&mut hasher);
+        Self(hasher.finish())
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PublishedFrame {
+    pub(crate) at: Duration,
+    pub(crate) fingerprint: Option<Fingerprint>,
+}
+
 /// The outgoing frames whose publish outcome is still unknown.
 #[derive(Debug, Default)]
 pub(crate) struct Frames {
-    /// Frames published on the current connection, with their publish times.
-    in_flight: BTreeMap<FrameId, Duration>,
+    /// Frames published on the current connection.
+    in_flight: BTreeMap<FrameId, PublishedFrame>,
     /// Frames produced while disconnected, or published on a connection that broke. They are
     /// reported as failed after reconnecting, and the component resends those it still needs.
     stale: BTreeSet<FrameId>,
@@ -18,10 +40,10 @@ pub(crate) struct Frames {
 }
 
 impl Frames {
-    /// Records a new frame. `published` is its publish time, or `None` if there was no connection.
-    pub(crate) fn add(&mut self, id: FrameId, published: Option<Duration>) {
+    /// Records a new frame. `published` is `None` if there was no connection.
+    pub(crate) fn add(&mut self, id: FrameId, published: Option<PublishedFrame>) {
         match published {
-            Some(at) => drop(self.in_flight.insert(id, at)),
+            Some(frame) => drop(self.in_flight.insert(id, frame)),
             None => drop(self.stale.insert(id)),
         }
     }
@@ -34,7 +56,7 @@ impl Frames {
 
     /// Records the publish outcome of a frame. Returns `None` if the frame was not in flight.
     pub(crate) fn settle(&mut self, id: FrameId, outcome: BrokerOutcome, now: Duration) -> Option<Receipt> {
-        let took = now.saturating_sub(self.in_flight.remove(&id)?);
+        let took = now.saturating_sub(self.in_flight.remove(&id)?.at);
         self.confirm_time = (7 * self.confirm_time + took) / 8;
         Some(Receipt { id, verdict: outcome, took: Some(took) })
     }
@@ -61,12 +83,16 @@ impl Frames {
 
     /// Returns the publish time of a frame, or `None` if it is not in flight.
     pub(crate) fn published(&self, id: FrameId) -> Option<Duration> {
-        self.in_flight.get(&id).copied()
+        Some(self.in_flight.get(&id)?.at)
+    }
+
+    pub(crate) fn fingerprint(&self, id: FrameId) -> Option<Fingerprint> {
+        self.in_flight.get(&id)?.fingerprint
     }
 
     /// Returns the publish time of the first frame in flight.
     pub(crate) fn oldest(&self) -> Option<Duration> {
-        self.in_flight.values().next().copied()
+        Some(self.in_flight.values().next()?.at)
     }
 
     pub(crate) fn are_settled(&self) -> bool {

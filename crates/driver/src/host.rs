@@ -28,6 +28,17 @@ pub trait Host {
 
     /// Returns the size of a message body in bytes.
     fn body_bytes(body: &Self::Body) -> usize;
+
+    /// Returns the bytes of a frame. With this and [`Host::body_content`], the driver recognizes a
+    /// frame that returns in the replica's own inbox, which ends the wait of a best-effort write.
+    fn frame_content(_frame: &Self::Frame) -> Option<&[u8]> {
+        None
+    }
+
+    /// Returns the bytes of a message body.
+    fn body_content(_body: &Self::Body) -> Option<&[u8]> {
+        None
+    }
 }
 
 /// The current time on the wall clock and the monotonic clock.

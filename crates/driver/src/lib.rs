@@ -39,7 +39,7 @@ mod tests;
 
 pub use backoff::Backoff;
 pub use compat::Verdict;
-pub use driver::{BEST_EFFORT_WAIT, Driver, PeerStatus, Recency, ShortPolicy, StoreCondition, Throttling};
+pub use driver::{BEST_EFFORT_WAIT, Driver, EAGER_WAIT, PeerStatus, Recency, ShortPolicy, StoreCondition, Throttling};
 pub use durability::Disclosure;
 pub use host::{BrokerOutcome, Effects, FrameId, Host, Now, Receipt, Timestamp};
 pub use messages::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX};

@@ -8,9 +8,22 @@ use crate::host::FrameId;
 #[derive(Debug)]
 struct PendingResponse<A> {
     until: Duration,
-    /// Whether an outage ends the wait too.
-    ends_in_outage: bool,
+    early_end: Option<EarlyEnd>,
     response: A,
+}
+
+/// What ends a wait, besides the frame's publish outcome and the deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EarlyEnd {
+    Outage,
+    /// Also the frame's arrival in the replica's own inbox.
+    OutageOrEcho,
+}
+
+impl<A> PendingResponse<A> {
+    fn ends_with_echo(&self) -> bool {
+        self.early_end == Some(EarlyEnd::OutageOrEcho)
+    }
 }
 
 /// Pending responses, keyed by the frame that they wait for, and sorted by their deadlines.
@@ -24,12 +37,8 @@ impl<A> Default for PendingResponses<A> {
 }
 
 impl<A> PendingResponses<A> {
-    pub(crate) fn add(&mut self, id: FrameId, until: Duration, response: A) {
-        self.insert(id, PendingResponse { until, ends_in_outage: false, response });
-    }
-
-    pub(crate) fn add_until_outage(&mut self, id: FrameId, until: Duration, response: A) {
-        self.insert(id, PendingResponse { until, ends_in_outage: true, response });
+    pub(crate) fn add(&mut self, id: FrameId, until: Duration, early_end: Option<EarlyEnd>, response: A) {
+        self.insert(id, PendingResponse { until, early_end, response });
     }
 
     fn insert(&mut self, id: FrameId, pending: PendingResponse<A>) {
@@ -37,14 +46,36 @@ impl<A> PendingResponses<A> {
         list.insert(list.partition_point(|other| other.until <= pending.until), pending);
     }
 
+    pub(crate) fn awaits(&self, id: FrameId) -> bool {
+        self.0.contains_key(&id)
+    }
+
+    /// Makes the responses that wait for frame `former` wait for its resend `new`.
+    pub(crate) fn follow(&mut self, former: FrameId, new: FrameId) {
+        self.0.remove(&former).into_iter().flatten().for_each(|pending| self.insert(new, pending));
+    }
+
     /// Returns whether an outage would end the wait of any response.
     pub(crate) fn depend_on_outage(&self) -> bool {
-        self.0.values().flatten().any(|it| it.ends_in_outage)
+        self.0.values().flatten().any(|it| it.early_end.is_some())
     }
 
     /// Removes and returns the responses that wait for frame `id`.
     pub(crate) fn take(&mut self, id: FrameId) -> impl ExactSizeIterator<Item = A> + use<A> {
         self.0.remove(&id).unwrap_or_default().into_iter().map(|it| it.response)
+    }
+
+    /// Returns the frames whose echo would end the wait of a response.
+    pub(crate) fn awaiting_echo(&self) -> impl Iterator<Item = FrameId> {
+        self.0.iter().filter(|(_, list)| list.iter().any(PendingResponse::ends_with_echo)).map(|(id, _)| *id)
+    }
+
+    /// Removes and returns the responses whose wait ends with the echo of frame `id`.
+    pub(crate) fn take_echoed(&mut self, id: FrameId) -> Vec<A> {
+        let all = self.0.remove(&id).unwrap_or_default();
+        let (echoed, others): (Vec<_>, Vec<_>) = all.into_iter().partition(PendingResponse::ends_with_echo);
+        self.0.extend((!others.is_empty()).then_some((id, others)));
+        echoed.into_iter().map(|it| it.response).collect()
     }
 
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = A> + use<A> {
@@ -59,7 +90,8 @@ impl<A> PendingResponses<A> {
         }
         for list in self.0.values_mut() {
             expired.extend(
-                list.extract_if(.., |it| it.until <= now || (has_outage && it.ends_in_outage)).map(|it| it.response),
+                list.extract_if(.., |it| it.until <= now || (has_outage && it.early_end.is_some()))
+                    .map(|it| it.response),
             );
         }
         self.0.retain(|_, list| !list.is_empty());

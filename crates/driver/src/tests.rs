@@ -27,6 +27,14 @@ impl Host for TestHost {
     fn body_bytes(body: &&'static str) -> usize {
         body.len()
     }
+
+    fn frame_content(frame: &FrameId) -> Option<&[u8]> {
+        Some(if *frame == 1 { b"frame one" } else { b"another frame" })
+    }
+
+    fn body_content<'b>(body: &'b &'static str) -> Option<&'b [u8]> {
+        Some(body.as_bytes())
+    }
 }
 
 /// Wall-clock time at the start of each test.
@@ -46,6 +54,10 @@ struct Rig {
     /// Requests for which the mock component reports that they must wait for exclusive access to a
     /// bounded counter.
     awaiting_lease: Vec<&'static str>,
+    /// The former and new ids of the frames that the mock component resends after a reconnection.
+    resent: Vec<(FrameId, FrameId)>,
+    /// The receipts that have only reported an outage. Task names do not count them.
+    outage_reports: usize,
 }
 
 const POLICY: Policy = Policy {
@@ -84,6 +96,8 @@ impl Rig {
             peers: PeerStatus::default(),
             after: None,
             awaiting_lease: Vec::new(),
+            resent: Vec::new(),
+            outage_reports: 0,
         }
     }
 
@@ -115,7 +129,7 @@ impl Rig {
             while let Some(task) = self.driver.next(self.now()) {
                 self.run_actions(&mut done);
                 let name = self.run_task(task);
-                done.push(name);
+                done.extend((name != "settle 0").then_some(name));
                 self.run_actions(&mut done);
             }
             self.run_actions(&mut done);
@@ -133,7 +147,11 @@ impl Rig {
             Task::Tick => "tick".to_owned(),
             Task::Suspend => "suspend".to_owned(),
             Task::Leave => "leave".to_owned(),
-            Task::Settle(receipts) => format!("settle {}", receipts.len()),
+            Task::Settle(receipts) => {
+                let reports = receipts.iter().filter(|receipt| receipt.id == 0).count();
+                self.outage_reports += reports;
+                format!("settle {}", receipts.len() - reports)
+            }
             Task::Receive(bodies) => format!("receive {}", bodies.len()),
             Task::Replay(bodies, end) => format!("replay {} {end}", bodies.len()),
             Task::SendBurst => "send burst".to_owned(),
@@ -165,7 +183,10 @@ impl Rig {
                 return "save all".to_owned();
             }
         };
+        let resent = if self.driver.awaits_resends() { std::mem::take(&mut self.resent) } else { Vec::new() };
+        self.effects.frames.extend(resent.iter().map(|(_, new)| *new));
         self.take();
+        self.driver.follow_resends(resent);
         call
     }
 
@@ -346,7 +367,7 @@ fn in_flight_frames_fail_after_reconnect() {
     // that announcement, so the driver must send it again (a `wake` task) after reconnecting.
     assert_eq!(rig.advance(5_000), ["wake 1015300"]);
     rig.driver.linked(0, rig.now());
-    assert_eq!(rig.turn(), ["reconnected", "unconfirmed one", "settle 1", "wake 1015300"]);
+    assert_eq!(rig.turn(), ["reconnected", "settle 1", "unconfirmed one", "wake 1015300"]);
     // Any reply from the broker resets the backoff.
     rig.driver.settled([], rig.now());
     rig.driver.unlinked(0.0, rig.now());

@@ -51,7 +51,7 @@ use self::storage::{Checkpointer, StorageEvent};
 pub use self::subscription::Watched;
 use self::watches::WatchedReads;
 use self::webhooks::{WebhookResult, Webhooks};
-use crate::broker::{Attachment, Broker, Link};
+use crate::broker::{Attachment, Broker, BrokerError, Link};
 use crate::contract::{Effects, Receipt, Request, Response, Timestamp};
 use crate::instance::Instance;
 use crate::lost::Lost;
@@ -173,6 +173,8 @@ pub(crate) struct EventLoop {
     finishing: Vec<oneshot::Sender<()>>,
     replay: LogReplayer,
     storage: Checkpointer,
+    /// Whether the checkpoint was loaded before the loop began.
+    is_loaded: bool,
     watches: WatchedReads,
     webhooks: Webhooks,
     recycler: Recycler,
@@ -219,7 +221,8 @@ impl EventLoop {
         }
         match broker.bucket() {
             Some(bucket) => driver.poll_remote_writes(bucket.max_staleness),
-            None => driver.linked(0, clock.now()),
+            None if link.is_some() => driver.linked(0, clock.now()),
+            None => {}
         }
         if log_may_be_lost {
             driver.doubt_log();
@@ -242,6 +245,7 @@ impl EventLoop {
             finishing: Vec::new(),
             replay: LogReplayer::new(broker, rng(), counters.clone()),
             storage: Checkpointer::default(),
+            is_loaded: false,
             watches: WatchedReads::new(),
             webhooks: Webhooks::default(),
             recycler: Recycler::new(runtime),
@@ -255,6 +259,21 @@ impl EventLoop {
     /// Loads the database of a bucket-only cluster.
     pub(crate) async fn open_bucket(&mut self) -> Result<(), Ended> {
         self.component.open_bucket().await
+    }
+
+    /// Loads the checkpoint of a replica that could not reach its broker. Fails with that `error`
+    /// if the checkpoint has nothing to serve.
+    pub(crate) async fn load_without_broker(&mut self, error: BrokerError) -> Result<(), Ended> {
+        self.load_or_fail(error).await.map_err(|LoopExit(ended)| ended)
+    }
+
+    async fn load_or_fail(&mut self, error: BrokerError) -> Result<(), LoopExit> {
+        self.storage.load(&mut self.component).await?;
+        if self.component.status()?["entries"] == 0 {
+            return Err(LoopExit(Ended::Refused(error)));
+        }
+        self.is_loaded = true;
+        self.component.connection.note_unlinked(&mut self.component.driver, error)
     }
 
     pub(crate) fn report(&self) -> watch::Receiver<Report> {
@@ -277,7 +296,9 @@ impl EventLoop {
     }
 
     async fn run_loop(&mut self) -> Result<std::convert::Infallible, LoopExit> {
-        self.storage.load(&mut self.component).await?;
+        if !self.is_loaded {
+            self.storage.load(&mut self.component).await?;
+        }
         self.component.driver.begin(self.component.clock.now());
         self.expect_wait(Duration::ZERO);
         loop {
@@ -523,6 +544,9 @@ impl EventLoop {
                     let receipts: Vec<Receipt> = receipts.into_iter().map(Receipt::from).collect();
                     let effects = self.component.instance.settle(&receipts)?;
                     self.component.take(effects);
+                    if self.component.driver.awaits_resends() {
+                        self.component.driver.follow_resends(self.component.instance.latest_resend()?);
+                    }
                 }
                 Task::Receive(bodies) => {
                     let bodies: Vec<&[u8]> = bodies.iter().map(AsRef::as_ref).collect();

@@ -296,6 +296,13 @@ impl Instance {
         self.call(|store, _| reconnected.typed::<(), ()>(&*store)?.call(store, ()))
     }
 
+    /// Calls `resends.latest`. Returns no frames for a component that lacks this export.
+    pub fn latest_resend(&mut self) -> Result<Vec<(u64, u64)>, Lost> {
+        let latest = function(&mut self.store, &self.instance, "dayfly:replica/resends@0.1.0", "latest");
+        let Some(latest) = latest else { return Ok(Vec::new()) };
+        self.call(|store, _| Ok(latest.typed::<(), (Vec<(u64, u64)>,)>(&*store)?.call(store, ())?.0))
+    }
+
     /// Calls `log-check.doubt` to report that the broker log may be incomplete. Returns `None` if
     /// the component lacks this export.
     pub fn doubt_log(&mut self) -> Result<Option<Effects>, Lost> {

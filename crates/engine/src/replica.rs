@@ -12,7 +12,7 @@ use dayfly_driver::{BootstrapFallback, SETTLE_MAX, forget_lease};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 
-use crate::broker::{Attachment, Broker, BrokerError};
+use crate::broker::{Attachment, Broker, BrokerError, Link};
 use crate::checkpoint::CheckpointError;
 use crate::contract::{Request, Response};
 use crate::drive::{self, Counters, LoopCommand, Traffic, Watched};
@@ -98,6 +98,25 @@ impl fmt::Debug for Replica {
     }
 }
 
+/// Creates the inbox before the first frame is published, so that it buffers the messages that peers
+/// send while the replica bootstraps. Also returns whether the broker may have lost its log.
+async fn first_connection(
+    broker: &dyn Broker,
+    attachment: &Attachment,
+) -> Result<(Option<Box<dyn Link>>, bool), BrokerError> {
+    let log_may_be_lost = broker.may_have_lost_log(None).await?;
+    let link = if broker.bucket().is_some() { None } else { Some(broker.attach(attachment.clone()).await?) };
+    Ok((link, log_may_be_lost))
+}
+
+fn start_error(ended: Ended) -> StartError {
+    match ended {
+        Ended::Refused(error) => StartError::Broker(error),
+        Ended::Lost(lost) => StartError::Instance(lost),
+        Ended::Killed | Ended::Left => StartError::Config(ended.to_string()),
+    }
+}
+
 impl Replica {
     /// Starts a replica: creates an instance, declares its inbox, and spawns a task on the current
     /// tokio runtime that loads any checkpoint and runs the replica.
@@ -124,7 +143,8 @@ impl Replica {
         mut options: ReplicaOptions,
         short: Option<ShortSettings>,
     ) -> Result<Self, StartError> {
-        if short.is_some() && !matches!(options.lease, Lease::Granted { .. }) {
+        let is_function = matches!(options.lease, Lease::Granted { .. });
+        if short.is_some() && !is_function {
             return Err(StartError::Config("short invocations need `Lease::Granted`".to_owned()));
         }
         let has_bucket = broker.bucket().is_some();
@@ -163,22 +183,22 @@ impl Replica {
         }
         let started = instance.start(&options.config).map_err(failed)?;
         let attachment = Attachment { name: started.name.clone(), retention_ms: options.config.retention_ms };
-        let log_may_be_lost = broker.may_have_lost_log(None).await.map_err(StartError::Broker)?;
-        // Create the inbox before publishing the first frame, so that it buffers the messages that
-        // peers send while this replica bootstraps.
-        let link =
-            if has_bucket { None } else { Some(broker.attach(attachment.clone()).await.map_err(StartError::Broker)?) };
+        let (link, log_may_be_lost, unreachable) = match first_connection(&*broker, &attachment).await {
+            Ok((link, log_may_be_lost)) => (link, log_may_be_lost, None),
+            // A function has no supervisor that waits for the broker, and its requests cannot wait.
+            Err(error @ BrokerError::Unreachable(_)) if is_function && options.stores() => (None, true, Some(error)),
+            Err(error) => return Err(StartError::Broker(error)),
+        };
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         let (name, incarnation) = (started.name, started.incarnation);
         let started_instance =
             drive::StartedInstance { runtime: runtime.clone(), instance, effects: started.effects, log_may_be_lost };
         let has_store = options.stores();
         let mut drive = drive::EventLoop::new(receiver, started_instance, broker, attachment, link, options, short);
-        drive.open_bucket().await.map_err(|ended| match ended {
-            Ended::Refused(error) => StartError::Broker(error),
-            Ended::Lost(lost) => StartError::Instance(lost),
-            Ended::Killed | Ended::Left => StartError::Config(ended.to_string()),
-        })?;
+        drive.open_bucket().await.map_err(start_error)?;
+        if let Some(error) = unreachable {
+            drive.load_without_broker(error).await.map_err(start_error)?;
+        }
         let (report, news, counters) = (drive.report(), drive.major_changes(), drive.counters());
         let task = tokio::spawn(drive.run()).abort_handle();
         Ok(Self {

@@ -77,10 +77,7 @@ impl HostRuntime {
         match failure {
             LogFailure::Fatal(reason) => self.stop(Some(format!("{name}: {reason}"))),
             LogFailure::Rejected(reason) => self.note_unlinked(format!("{name}: {reason}"), false),
-            // An instance that runs on demand has nothing else to start from.
-            LogFailure::Unreachable(reason) => {
-                self.note_unlinked(format!("{name}: {reason}"), !self.settings.is_on_demand());
-            }
+            LogFailure::Unreachable(reason) => self.note_unlinked(format!("{name}: {reason}"), true),
         }
     }
 

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use dayfly_common::Rng;
 use dayfly_driver::Now;
 
 use crate::bindings::wasi::clocks::{monotonic_clock, wall_clock};
@@ -62,6 +63,11 @@ fn wall() -> Duration {
 /// Returns the Unix time in milliseconds.
 pub fn wall_ms() -> u64 {
     millis(wall())
+}
+
+/// Returns a random number between 0 and 1.
+pub(crate) fn jitter() -> f64 {
+    Rng::new(random()).next_f64()
 }
 
 /// Converts a duration to milliseconds.

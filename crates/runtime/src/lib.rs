@@ -5,6 +5,9 @@
 //!
 //! [`HostRuntime`] owns the parts in `state`. Each of the other modules adds the methods for one
 //! concern, and `turn` runs them.
+//!
+//! A process is either `resident`, as in Node.js, or runs `on_demand`, as on Spin. `mode` chooses
+//! between the two, and `storage` between a `private` and a `shared` store.
 
 mod access;
 pub mod bindings {
@@ -21,23 +24,24 @@ mod broker;
 mod bucket;
 mod cache;
 pub mod clock;
-mod compaction;
 mod credentials;
 mod header_block;
 mod lifecycle;
 mod link;
 mod message;
+mod mode;
 mod on_demand;
+mod private;
 mod requests;
+mod resident;
 mod routes;
 mod runtime;
 mod settings;
-mod siblings;
+mod shared;
 mod state;
 mod storage;
 mod store_client;
 mod turn;
-mod wake;
 mod watches;
 mod webhooks;
 

@@ -4,40 +4,33 @@ use std::time::Duration;
 
 use dayfly_common::settings::table;
 use dayfly_common::short;
-use dayfly_driver::{BOOTSTRAP_MS, BootstrapFallback, SETTLE_MAX};
+use dayfly_driver::SETTLE_MAX;
 
 use crate::clock::{millis, now, steady, steady_ms, wall_ms};
-use crate::link::ClusterLink;
+use crate::mode::ProcessMode;
 use crate::replica::lifecycle;
 use crate::runtime::HostRuntime;
 use crate::settings::grant;
 use crate::state::lifecycle::RuntimePhase;
+use crate::state::storage::Storage;
 use crate::wit::Command;
 
 impl HostRuntime {
     /// Begins to load the checkpoint, given the number of peers that can serve the bootstrap.
     ///
-    /// The inbox exists by now if the broker is reachable, so no write is missed: earlier ones are
-    /// stored, and later ones arrive there.
-    pub(crate) fn begin_loading(&mut self, servers: Option<u32>) {
-        (self.lifecycle.phase, self.lifecycle.load_began) = (RuntimePhase::Loading, steady());
-        if self.link.bucket().is_some() {
-            // Connecting has loaded the database.
-            return;
+    /// The inbox exists by now, so no write is missed: earlier ones are stored, and later ones
+    /// arrive there.
+    pub(crate) fn begin_loading(&mut self, servers: u32) {
+        self.lifecycle.phase = RuntimePhase::Loading;
+        // Connecting to a bucket has loaded the database.
+        if self.link.bucket().is_none() {
+            self.start_with_peers(servers);
         }
-        let fallback = match (self.settings.shared.log_bytes > 0, self.settings.is_on_demand()) {
-            (true, _) => BootstrapFallback::Log,
-            (false, true) => BootstrapFallback::SharedStore,
-            (false, false) => BootstrapFallback::None,
-        };
-        let is_solo = matches!(self.link, ClusterLink::Solo(_));
-        let bootstrap_ms = if is_solo { 0 } else { fallback.bootstrap_ms(servers, BOOTSTRAP_MS) };
-        if self.settings.is_on_demand() {
-            // A replica can start only once, and the next request must be able to try again.
-            self.lifecycle.pending_start = Some(bootstrap_ms);
-        } else if let Err(reason) = self.start_replica(bootstrap_ms) {
-            return self.stop(Some(reason));
-        }
+    }
+
+    /// Reads the checkpoint, and starts the replica only if that succeeds.
+    pub(crate) fn start_after_load(&mut self, bootstrap_ms: u32) {
+        (self.lifecycle.phase, self.lifecycle.pending_start) = (RuntimePhase::Loading, Some(bootstrap_ms));
         self.storage.request_load();
     }
 
@@ -47,19 +40,11 @@ impl HostRuntime {
         Ok(())
     }
 
-    /// Schedules another attempt at the first connection, and fails the requests that wait for it.
-    pub(crate) fn retry_start(&mut self, jitter: f64) {
-        self.lifecycle.retry_at = Some(steady() + self.lifecycle.backoff.pause(jitter));
-        self.fail_open_requests();
-    }
-
-    pub(crate) fn is_retrying_start(&self) -> bool {
-        self.lifecycle.phase == RuntimePhase::Connecting && self.link_error.is_some()
-    }
-
     /// Reports that an invocation has begun, and may run for this long.
     pub fn begin_invocation(&mut self, remaining_ms: u64) {
-        self.lifecycle.retry_at = self.lifecycle.retry_at.map(|_| Duration::ZERO);
+        if let ProcessMode::Resident(retries) = &mut self.mode {
+            retries.hurry();
+        }
         self.lifecycle.invocation_until_ms = Some(wall_ms() + remaining_ms);
         (self.lifecycle.is_finishing, self.lifecycle.suspend_timeout) = (false, None);
         if self.driver.is_short() && self.lifecycle.phase == RuntimePhase::Running && !self.lifecycle.is_leaving {
@@ -107,11 +92,6 @@ impl HostRuntime {
     /// Takes the next step of a start, suspension or shutdown. Returns whether there was one.
     pub(crate) fn advance_lifecycle(&mut self) -> bool {
         match self.lifecycle.phase {
-            RuntimePhase::Idle if self.requests.arrived.iter().any(|id| self.requests.open.contains_key(id)) => {
-                (self.lifecycle.phase, self.lifecycle.began) = (RuntimePhase::Connecting, steady());
-                self.link.connect();
-                true
-            }
             RuntimePhase::Loading if !self.storage.blocks_driver() => {
                 self.lifecycle.phase = RuntimePhase::Running;
                 if self.driver.is_short() {
@@ -119,13 +99,8 @@ impl HostRuntime {
                 } else {
                     self.driver.begin(now());
                 }
-                // On demand, a request has been waiting since the start began.
-                self.await_bootstrap(if self.settings.is_on_demand() { self.lifecycle.began } else { steady() });
+                self.await_bootstrap(self.first_wait_began());
                 self.lifecycle.start_deadline_ms = Some(steady_ms() + millis(SETTLE_MAX));
-                true
-            }
-            RuntimePhase::Connecting if self.lifecycle.retry_at.take_if(|at| *at <= steady()).is_some() => {
-                self.link.connect();
                 true
             }
             RuntimePhase::Connecting if self.is_retrying_start() && self.lifecycle.awaits_suspension => {
@@ -146,7 +121,8 @@ impl HostRuntime {
     fn advance_running(&mut self) -> bool {
         // A peer that stops after `started` must know that this replica needs its data.
         let is_announced = self.driver.is_complete() || (!self.driver.is_waking() && self.driver.unsettled() == 0);
-        let is_due = |at: &mut u64| is_announced || self.driver.is_short() || *at <= steady_ms();
+        let cannot_wait = self.driver.is_short() || self.driver.is_unreachable(now());
+        let is_due = |at: &mut u64| is_announced || cannot_wait || *at <= steady_ms();
         if self.lifecycle.start_deadline_ms.take_if(is_due).is_some() {
             self.commands.push(Command::Started);
         }
@@ -156,9 +132,6 @@ impl HostRuntime {
         }
         if self.requests.has_unserved() {
             return false;
-        }
-        if self.leave_if_idle() {
-            return true;
         }
         let is_active = !self.driver.is_frozen() && !self.driver.is_draining();
         if let Some(timeout) = self.lifecycle.leave_timeout.take() {
@@ -198,7 +171,7 @@ impl HostRuntime {
     fn shutdown_error(&self) -> Option<String> {
         let unsent = self.driver.unsent_writes();
         let writes = format!("the broker did not confirm {unsent} of this replica's writes");
-        match &self.storage.error {
+        match self.storage.error() {
             Some(reason) if unsent == 0 => Some(format!("the final save failed: {reason}")),
             Some(reason) => Some(format!("{writes}, and saving them failed: {reason}")),
             None if self.driver.stranded_peers() > 0 && !self.storage.is_enabled() => {
@@ -220,9 +193,8 @@ impl HostRuntime {
             }
         }
         (self.lifecycle.phase, self.lifecycle.error) = (RuntimePhase::Closing, error);
-        self.lifecycle.retry_at = None;
         self.operations.clear();
-        self.storage = Default::default();
+        self.storage = Storage::None;
         self.end_subscriptions();
         self.fail_open_requests();
     }

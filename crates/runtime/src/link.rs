@@ -3,10 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use dayfly_amqp::session::{
-    BrokerAddress, BrokerAddresses, HINTS, LinkSettings, SessionDelivery, SessionEvent, SessionFrame,
-};
-use dayfly_amqp::{Birth, Bounds, Hints, Names, Route, Source};
+use dayfly_amqp::session::{SessionDelivery, SessionEvent, SessionFrame};
+use dayfly_amqp::{Birth, Route, Source};
 use dayfly_bucket_log::{BucketLink, BucketLog, LogLimits, ObjectRequest, S3Location};
 use dayfly_common::memory_broker::{MemoryBroker, MemoryBrokerLimits, MemoryDelivery, QueuedMessage};
 use dayfly_common::settings::table;
@@ -16,9 +14,6 @@ use crate::clock::{random, steady, steady_ms, wall_ms};
 use crate::credentials::{CredentialSource, RoleCredentials};
 use crate::replica::types::{self, Frame};
 use crate::settings::RuntimeSettings;
-
-/// How long the first request of an on-demand instance waits for each step of the handshake.
-const ON_DEMAND_SETUP_MS: u64 = 2_000;
 
 pub enum ClusterLink {
     Remote(Box<BrokerLink>),
@@ -68,27 +63,7 @@ impl ClusterLink {
                 has_started: false,
             })));
         }
-        let is_spin = settings.is_on_demand();
-        let read = if is_spin { BrokerAddress::read } else { BrokerAddress::read_setting };
-        let link = LinkSettings {
-            addresses: BrokerAddresses::read(url, random(), read)?,
-            ca: values.text_given(&table::CA_FILE).map(str::to_owned),
-            names: Names::new(&shared.cluster)?,
-            bounds: Bounds {
-                inbox_bytes: shared.inbox_bytes,
-                log_bytes: shared.log_bytes,
-                queue_type: shared.queue_type,
-                ..Bounds::default()
-            },
-            name,
-            inbox_expires_ms: shared.retention_ms,
-            // Spin drops instances without notice, and each abandoned inbox would slow every write.
-            has_exclusive_inbox: is_spin,
-            hints: if is_spin { HINTS } else { Hints::GENERAL },
-            // WASI sockets lack the option.
-            has_nodelay: !is_spin,
-            setup_ms: is_spin.then_some(ON_DEMAND_SETUP_MS),
-        };
+        let link = settings.new_link(url, name)?;
         Ok(Self::Remote(Box::new(BrokerLink::new(link, settings.platform.transport))))
     }
 

@@ -15,12 +15,11 @@ use dayfly_driver::{Disclosure, awaits_lease, forget_lease};
 use crate::clock::{now, steady};
 use crate::message::{PlainResponse, pairs};
 use crate::replica::api::Request;
-use crate::routes::{is_host_route, is_monitoring};
+use crate::routes::is_host_route;
 use crate::runtime::HostRuntime;
 use crate::state::lifecycle::RuntimePhase;
 use crate::state::requests::{OpenRequest, OpenRequests, RequestProgress};
-use crate::state::storage::HeldOutput;
-use crate::wake::is_wake;
+use crate::state::saves::{HeldOutput, SaveQueue};
 use crate::wit::{self, Caller, Command};
 
 impl HostRuntime {
@@ -79,12 +78,7 @@ impl HostRuntime {
             (true, true) => self.can_run_tasks() && may_be_stale(method, path, headers) && self.driver.is_fresh(now()),
         };
         let is_recent = || !self.driver.is_polling() || self.driver.is_recent(now());
-        is_plain
-            && is_next
-            && !self.settings.confirms_stored()
-            && !self.lifecycle.is_leaving
-            && is_current()
-            && is_recent()
+        is_plain && is_next && !self.storage.uses_journal() && !self.lifecycle.is_leaving && is_current() && is_recent()
     }
 
     /// Passes the requests that have arrived to the driver. Returns whether there were any.
@@ -92,10 +86,8 @@ impl HostRuntime {
         if self.lifecycle.phase != RuntimePhase::Running {
             return false;
         }
-        if self.storage.is_shared && self.requests.postponed.is_empty() && self.requests.has_new_write() {
-            self.storage.siblings.turns.begin_collecting(steady());
-        }
-        let must_wait = self.is_link_in_doubt() || self.storage.siblings.turns.collects_until.is_some();
+        let must_wait =
+            self.storage.collects_writes(|| self.requests.postponed.is_empty() && self.requests.has_new_write());
         let holds_writes = must_wait && self.driver.is_awake() && !self.driver.is_draining();
         if !self.is_between_invocations() && !self.lifecycle.is_leaving && !holds_writes {
             self.requests.arrived.extend(std::mem::take(&mut self.requests.postponed));
@@ -125,34 +117,33 @@ impl HostRuntime {
             };
             queueing.ask(&mut self.driver, ticket, now);
             if is_write {
-                self.storage.siblings.turns.count_write();
+                self.storage.note_admitted_write();
             }
             has_admitted = true;
         }
         has_admitted
     }
 
-    /// Runs a request whose turn has come, unless it must wait for the bootstrap or a poll round.
+    /// Runs a request whose turn has come, unless it must wait for the bootstrap, the store or a
+    /// poll round.
     pub(crate) fn serve(&mut self, id: u32) {
         self.requests.has_caught_up = self.driver.is_awake();
         let Some(open) = self.requests.open.get(&id) else { return };
-        // On demand, a status request may be the only one that its instance gets.
-        let path = &open.request.path;
-        let skips_bootstrap = if self.settings.is_on_demand() { is_wake(path) } else { is_monitoring(path) };
+        let (skips_bootstrap, is_poll) = (self.skips_bootstrap(&open.request.path), is_poll(&open.request.path));
         if self.requests.bootstrap_deadline.is_some() && self.driver.is_awake() && !skips_bootstrap {
-            self.requests.bootstrapping.push(id);
-        } else if is_poll(&open.request.path) {
-            self.requests.polls.waiting.push_back(id);
-        } else {
-            self.execute(id);
+            return self.requests.bootstrapping.push(id);
         }
+        if self.awaits_store(id) {
+            return;
+        }
+        if is_poll { self.requests.polls.waiting.push_back(id) } else { self.execute(id) }
     }
 
     pub(crate) fn serve_deferred_requests(&mut self) {
         // Requeued requests pass through the driver, which then sends their write batch.
-        let is_over = |at: &mut Duration| self.driver.is_complete() || *at <= steady();
-        if !self.storage.compaction.is_overdue && self.requests.bootstrap_deadline.take_if(is_over).is_some() {
-            self.recheck_link_after_load();
+        let is_over =
+            |at: &mut Duration| self.driver.is_complete() || self.driver.is_unreachable(now()) || *at <= steady();
+        if !self.storage.delays_first_requests() && self.requests.bootstrap_deadline.take_if(is_over).is_some() {
             self.requests.arrived.extend(self.requests.bootstrapping.drain(..));
         }
         if self.requests.retry_at.take_if(|at| *at <= steady()).is_some() {
@@ -167,7 +158,7 @@ impl HostRuntime {
 
     pub(crate) fn deferred_requests_due(&self) -> Option<Duration> {
         let OpenRequests { bootstrap_deadline, retry_at, polls, .. } = &self.requests;
-        [bootstrap_deadline.filter(|_| !self.storage.compaction.is_overdue), *retry_at, polls.due()]
+        [bootstrap_deadline.filter(|_| !self.storage.delays_first_requests()), *retry_at, polls.due()]
             .into_iter()
             .flatten()
             .min()
@@ -190,11 +181,11 @@ impl HostRuntime {
         let request = Rc::clone(&open.request);
         let (response, after) = self.invoke(&request);
         drop(request);
-        if after.is_some() && self.settings.shares_store() {
-            self.storage.note_write();
+        if after.is_some() {
+            self.storage.note_applied_write();
         }
         let Some(open) = self.requests.open.get_mut(&id) else { return };
-        open.next_delta = Some(self.storage.next_delta());
+        open.next_delta = self.storage.saves().map(SaveQueue::next_delta);
         if awaits_lease(&response.headers, &mut Rc::make_mut(&mut open.request).headers) {
             self.driver.park(self.requests.ticket(id), now());
         } else if let Some(queueing) = catching_up(&self.driver, response.status, &response.body) {
@@ -240,11 +231,10 @@ impl HostRuntime {
             return;
         };
         // The state of this response may have been stored while it waited for the broker.
-        let is_stored =
-            matches!(progress, RequestProgress::Applied) && next_delta.is_some_and(|it| self.storage.has_stored(it));
+        let is_stored = matches!(progress, RequestProgress::Applied)
+            && self.storage.saves().zip(*next_delta).is_some_and(|(saves, delta)| saves.has_stored(delta));
         let disclosure = Disclosure::of(&request.method, &request.path, response.status);
-        // An instance that runs on demand may get no time to save a write after its response.
-        let tries_to_save = self.settings.shares_store()
+        let tries_to_save = self.storage.stores_every_write()
             && confirmation.broker != BrokerWait::Never
             && disclosure == Some(Disclosure::Acknowledgement);
         let disclosure = disclosure.filter(|_| confirmation.is_stored);
@@ -267,7 +257,7 @@ impl HostRuntime {
             None => bucket_error(&self.driver, now())
                 .unwrap_or_else(|| HostError::unconfirmed(self.driver.is_linked().then(|| self.link.blocked()))),
         };
-        if !self.settings.shares_store() {
+        if !self.storage.stores_every_write() {
             return self.respond_as_replica(id, error);
         }
         // Only the store can keep the write until the broker is back.
@@ -296,10 +286,10 @@ impl HostRuntime {
     pub(crate) fn remove_request(&mut self, id: u32) -> Option<OpenRequest> {
         self.stop_waiting(id);
         let removed = self.requests.open.remove(&id);
-        if removed.is_some() && self.storage.is_shared && self.requests.open.is_empty() {
-            self.storage.siblings.end_turn();
+        if removed.is_some() && self.requests.open.is_empty() {
+            self.storage.note_last_response();
         }
-        self.note_activity();
+        self.note_finished_request();
         removed
     }
 

@@ -1,21 +1,28 @@
-//! The routes that the host serves itself: health checks and `/v1/save`.
+//! The routes that the host serves itself: health checks, `/v1/wake` and `/v1/save`.
 
-use dayfly_common::http::{HostError, wake};
+use dayfly_common::http::HostError;
+use dayfly_common::http::wake::{self, WakeStatus};
+use serde_json::Value;
 
 use crate::message::{self, PlainResponse};
 use crate::replica::api::Request;
 use crate::runtime::HostRuntime;
 use crate::state::lifecycle::RuntimePhase;
-use crate::wake::is_wake;
 
 const SAVE_PATH: &str = "/v1/save";
-const PATHS: &str = "/v1/…, /healthz and /readyz";
+/// The older route for wake requests.
+pub const LINGER_PATH: &str = "/v1/linger";
+pub const PATHS: &str = "/v1/…, /healthz and /readyz";
 
 pub fn is_host_route(path: &str) -> bool {
     !path.starts_with("/v1/") || is_wake(path) || path == SAVE_PATH
 }
 
-/// Returns whether requests for this path are served without waiting for the bootstrap.
+pub fn is_wake(path: &str) -> bool {
+    matches!(path, wake::PATH | LINGER_PATH)
+}
+
+/// Returns whether responses for this path show no data.
 pub fn is_monitoring(path: &str) -> bool {
     matches!(path, "/v1/status" | "/v1/openapi.json")
 }
@@ -48,8 +55,7 @@ impl HostRuntime {
     }
 
     fn readiness(&self) -> Result<(), HostError> {
-        if self.settings.is_on_demand() && self.driver.is_frozen() {
-            // The next request starts the replica.
+        if self.is_awaiting_demand() {
             return Ok(());
         }
         let (code, text, reason) = if !self.driver.is_linked() {
@@ -58,7 +64,7 @@ impl HostRuntime {
             ("blocked", "the broker is not accepting messages", Some(reason))
         } else if !self.driver.is_complete() {
             ("not_complete", "the replica is still bootstrapping", None)
-        } else if let Some(reason) = self.storage.error.as_deref() {
+        } else if let Some(reason) = self.storage.error() {
             ("not_stored", "the last save failed", Some(reason))
         } else {
             return Ok(());
@@ -68,7 +74,7 @@ impl HostRuntime {
 
     /// Serves an authorized request for `/v1/wake`, `/v1/save` or a path outside the API.
     pub(crate) fn serve_host_route(&mut self, id: u32, request: &Request) {
-        if request.path == wake::PATH || is_wake(&request.path) && self.settings.is_on_demand() {
+        if is_wake(&request.path) {
             return self.serve_wake(id, request);
         }
         if request.path != SAVE_PATH {
@@ -78,6 +84,11 @@ impl HostRuntime {
             Some(response) => self.respond(id, response),
             None => self.storage.force_save(id),
         }
+    }
+
+    pub(crate) fn wake_status(&mut self, awake_until: Option<u64>, filled_ms: Option<u64>) -> Value {
+        let (status, complete) = (self.status(), self.driver.is_complete());
+        WakeStatus { replica: &self.name, complete, awake_until, filled_ms, root: status["root"].as_str() }.to_json()
     }
 
     fn reject_save(&mut self, request: &Request) -> Option<PlainResponse> {

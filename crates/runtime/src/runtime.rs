@@ -9,25 +9,22 @@ use dayfly_common::settings::table;
 use dayfly_driver::{Action, Driver, FrameId, Host, Watch};
 use serde_json::Value;
 
-use crate::clock::{millis, now, random, steady};
+use crate::clock::{millis, now, steady};
 use crate::credentials::RoleCredentials;
 use crate::link::ClusterLink;
 use crate::message::{self, PlainResponse};
+use crate::mode::ProcessMode;
 use crate::replica::calls::{Call, Reply};
 use crate::replica::types::{Effects, Frame};
 use crate::replica::{api, calls, folding, idempotency};
 use crate::settings::RuntimeSettings;
 use crate::state::access::{AccessControl, JwksOperation};
-use crate::state::lifecycle::{LifecycleProgress, RuntimePhase};
+use crate::state::lifecycle::LifecycleProgress;
 use crate::state::requests::{OpenRequests, RequestTicket};
-use crate::state::storage::CheckpointJobs;
+use crate::state::storage::Storage;
 use crate::state::watches::SharedReads;
 use crate::store_client::OutcomeSlot;
 use crate::wit::{BrokerEvent, Command, Outcome};
-
-/// How many writes may wait for a broker that is away, in an instance that runs on demand. Spin
-/// passes it 16 requests at a time, and the rest must stay free for reads.
-const ON_DEMAND_WAITING_MAX: usize = 8;
 
 pub struct RuntimeDriverTypes;
 
@@ -43,6 +40,14 @@ impl Host for RuntimeDriverTypes {
 
     fn body_bytes(body: &Vec<u8>) -> usize {
         body.len()
+    }
+
+    fn frame_content(frame: &Frame) -> Option<&[u8]> {
+        Some(&frame.body)
+    }
+
+    fn body_content(body: &Vec<u8>) -> Option<&[u8]> {
+        Some(body)
     }
 }
 
@@ -69,6 +74,7 @@ pub struct HostRuntime {
     /// The replica's name.
     pub name: String,
     pub(crate) settings: RuntimeSettings,
+    pub(crate) mode: ProcessMode,
     pub(crate) driver: Driver<RuntimeDriverTypes>,
     pub(crate) link: ClusterLink,
     /// The reason why the last connection failed, until the next one is established.
@@ -77,7 +83,7 @@ pub struct HostRuntime {
     pub(crate) access: AccessControl,
     pub(crate) requests: OpenRequests,
     pub(crate) watches: SharedReads,
-    pub(crate) storage: CheckpointJobs,
+    pub(crate) storage: Storage,
     /// Outcomes of webhook calls, which are kept until the replica is awake.
     pub(crate) finished_calls: Vec<(u64, Result<Reply, String>)>,
     /// Webhook calls that wait for AWS credentials.
@@ -99,8 +105,7 @@ impl HostRuntime {
     /// Creates the runtime, and starts connecting to the broker unless it runs on demand.
     pub fn new(settings: RuntimeSettings) -> Result<Self, String> {
         let RuntimeSettings { values, shared, .. } = &settings;
-        let prefix = if settings.is_on_demand() { format!("{}-", settings.platform.host) } else { String::new() };
-        let name = values.text_given(&table::NAME).map_or_else(|| format!("{prefix}{:016x}", random()), str::to_owned);
+        let name = settings.new_name();
         if let Some(hosts) = values.list_given(&table::TRIGGER_HOSTS) {
             let invalid = |reason| values.reject(&table::TRIGGER_HOSTS, &format!("is invalid: {reason}"));
             calls::allow(&hosts.join(",")).map_err(invalid)?;
@@ -110,14 +115,15 @@ impl HostRuntime {
             folding::hold();
         }
         let mut runtime = Self {
-            driver: new_driver(&settings),
+            mode: settings.new_mode(),
+            driver: settings.new_driver(),
             link: ClusterLink::new(&settings, name.clone())?,
             link_error: None,
             lifecycle: LifecycleProgress::default(),
             access: AccessControl::new(&settings)?,
             requests: OpenRequests::new(),
             watches: SharedReads::new(),
-            storage: CheckpointJobs::new(&settings),
+            storage: settings.new_storage(),
             finished_calls: Vec::new(),
             unsigned_calls: Vec::new(),
             role: RoleCredentials::default(),
@@ -131,11 +137,7 @@ impl HostRuntime {
             name,
             settings,
         };
-        if runtime.settings.is_on_demand() {
-            runtime.lifecycle.phase = RuntimePhase::Idle;
-        } else {
-            runtime.connect_after_local_keys();
-        }
+        runtime.begin();
         Ok(runtime)
     }
 
@@ -178,7 +180,7 @@ impl HostRuntime {
                 Action::ServeAnyone(serves) => self.link.serve_anyone(serves),
                 Action::Publish(frames) => {
                     self.link.remote().into_iter().for_each(|link| link.set_replayed(self.driver.replayed()));
-                    self.publish_once_stored(frames);
+                    self.publish(frames);
                 }
                 Action::Acknowledge(tags) => self.link.acknowledge(&tags),
                 Action::Answer((id, response)) => self.respond_once_stored(id, response),
@@ -233,6 +235,9 @@ impl HostRuntime {
 
     /// Reports events of the broker connection, in order.
     pub fn report(&mut self, events: Vec<BrokerEvent>) {
+        if !events.is_empty() {
+            self.storage.note_broker_message();
+        }
         if let Some(link) = self.link.remote() {
             link.handle(events, millis(steady()));
         }
@@ -267,18 +272,4 @@ impl Outcome {
 
 fn lasting_effects(effects: &Effects) -> (Option<u64>, bool, bool, bool, u64) {
     (effects.next_tick, effects.serve_anyone, effects.quiet, effects.replay, effects.done_with)
-}
-
-pub fn new_driver(settings: &RuntimeSettings) -> Driver<RuntimeDriverTypes> {
-    let mut driver = Driver::new(settings.policy(), now());
-    if let Some(short) = settings.short {
-        driver.shorten(short.policy(), now());
-    }
-    if let Some(bucket) = &settings.shared.bucket_only {
-        driver.poll_remote_writes(bucket.max_staleness);
-    }
-    if settings.is_on_demand() {
-        driver.limit_waiting(ON_DEMAND_WAITING_MAX);
-    }
-    driver
 }

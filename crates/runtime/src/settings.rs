@@ -3,18 +3,24 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dayfly_amqp::session::{BrokerAddress, BrokerAddresses, LinkSettings};
+use dayfly_amqp::{Bounds, Hints, Names};
 use dayfly_common::http::confirm::{ConfirmRules, Confirmation};
 use dayfly_common::settings::{ProviderSettings, ReplicaSettings, SettingValues, table};
 use dayfly_common::short::ShortSettings;
-use dayfly_driver::{CONFIRM_MAX, GRANT_MARGIN_MS, Grant, Lease, Policy, SETTLE_MAX, SKEW_MS};
+use dayfly_driver::{
+    BOOTSTRAP_MS, BootstrapFallback, CONFIRM_MAX, GRANT_MARGIN_MS, Grant, Lease, Policy, SETTLE_MAX, SKEW_MS,
+};
 
-use crate::clock::{millis, wall_ms};
+use crate::clock::{millis, random, wall_ms};
 use crate::credentials::CredentialSource;
 use crate::replica::lifecycle::Config;
 use crate::wit::Transport;
 
 /// How long the replica may run for its start, or for a request outside an invocation.
 const IMPLICIT_GRANT_MS: u64 = 10_000;
+
+type AddressReader = fn(&str) -> Result<BrokerAddress, String>;
 
 /// How the platform runs the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,13 +90,9 @@ impl RuntimeSettings {
         Ok(Self { provider: ProviderSettings::new(&values)?, values, shared, confirm_rules, platform, short })
     }
 
-    pub(crate) fn is_on_demand(&self) -> bool {
-        self.platform.process == ProcessModel::OnDemand
-    }
-
     /// Returns whether instances keep each write in a key-value store that they share.
     pub fn shares_store(&self) -> bool {
-        self.is_on_demand() && self.confirm_rules.can_store
+        self.platform.process == ProcessModel::OnDemand && self.confirm_rules.can_store
     }
 
     /// Returns whether, by default, a response is sent only after the state that it shows is
@@ -99,22 +101,37 @@ impl RuntimeSettings {
         self.confirm_rules.default.is_stored
     }
 
-    /// Returns whether changes are stored as deltas between checkpoints.
-    pub(crate) fn uses_journal(&self) -> bool {
-        self.confirms_stored() || self.is_on_demand()
-    }
-
-    /// Returns whether `log-level` includes messages of this level. Without that setting, the
-    /// platform filters the log.
+    /// Returns whether `log-level` includes messages of this level.
     pub(crate) fn logs(&self, level: &str) -> bool {
         let rank = |level| ["off", "error", "warn"].iter().position(|it| *it == level).unwrap_or(usize::MAX);
-        self.is_on_demand() || rank(level) <= rank(self.values.text_given(&table::LOG_LEVEL).unwrap_or("warn"))
+        rank(level) <= rank(self.values.text_given(&table::LOG_LEVEL).unwrap_or(self.default_log_level()))
     }
 
-    pub(crate) fn policy(&self) -> Policy {
-        // An instance that runs on demand is short-lived, and has little time to leave. Peers count
-        // a dropped one as awake until its period ends.
-        let (awake_seconds, settle) = if self.is_on_demand() { (3.0, SETTLE_MAX / 4) } else { (60.0, SETTLE_MAX) };
+    /// Returns `config.bootstrap-ms`, given the number of peers that can serve the bootstrap and
+    /// where the database is if there is no broker log.
+    pub(crate) fn bootstrap_ms(&self, servers: u32, without_log: BootstrapFallback) -> u32 {
+        let fallback = if self.shared.log_bytes > 0 { BootstrapFallback::Log } else { without_log };
+        fallback.bootstrap_ms(Some(servers), BOOTSTRAP_MS)
+    }
+
+    pub(crate) fn link(&self, url: &str, read: AddressReader, name: String) -> Result<LinkSettings, String> {
+        let ReplicaSettings { inbox_bytes, log_bytes, queue_type, .. } = self.shared;
+        Ok(LinkSettings {
+            addresses: BrokerAddresses::read(url, random(), read)?,
+            ca: self.values.text_given(&table::CA_FILE).map(str::to_owned),
+            names: Names::new(&self.shared.cluster)?,
+            bounds: Bounds { inbox_bytes, log_bytes, queue_type, ..Bounds::default() },
+            name,
+            inbox_expires_ms: self.shared.retention_ms,
+            has_exclusive_inbox: false,
+            hints: Hints::GENERAL,
+            has_nodelay: true,
+            setup_ms: None,
+        })
+    }
+
+    /// `awake_seconds` is the default of that setting.
+    pub(crate) fn policy(&self, awake_seconds: f64) -> Policy {
         let seconds = |setting, default| Duration::from_secs_f64(self.values.seconds_given(setting).unwrap_or(default));
         Policy {
             lease: match self.short {
@@ -122,8 +139,8 @@ impl RuntimeSettings {
                 None => Lease::Standing { lease_ms: millis(seconds(&table::AWAKE_SECONDS, awake_seconds)) },
             },
             confirm: CONFIRM_MAX,
-            settle,
-            prompt: !self.values.is_given(&table::BURST_MS) && !self.is_on_demand(),
+            settle: SETTLE_MAX,
+            prompt: !self.values.is_given(&table::BURST_MS),
             save_every: if self.confirm_rules.can_store { seconds(&table::SAVE_SECONDS, 10.0) } else { Duration::ZERO },
             log_over_link: true,
             is_model: false,

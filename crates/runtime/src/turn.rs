@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use dayfly_amqp::session::SessionEvent;
-use dayfly_common::Rng;
 use dayfly_common::driving::report_unsent;
-use dayfly_common::settings::table;
 use dayfly_driver::{BrokerOutcome, SLEEP_MAX, Task};
 
-use crate::clock::{self, HeldClocks, millis, now, random, steady, steady_ms};
+use crate::clock::{self, HeldClocks, jitter, millis, now, random, steady, steady_ms};
 use crate::replica::outbox::{self, Receipt, Verdict};
-use crate::replica::{bursts, checkpoint, inbox, leases, lifecycle, log_check};
+use crate::replica::{bursts, checkpoint, inbox, leases, lifecycle, log_check, resends};
 use crate::runtime::{HostRuntime, RuntimeDriverTypes};
 use crate::state::lifecycle::RuntimePhase;
 use crate::wit::{Command, Turn};
@@ -72,17 +70,15 @@ impl HostRuntime {
             self.notify_watchers();
             self.run_webhooks();
         }
-        self.recount_servers();
         self.expire_requests();
         if self.access.reread_at.take_if(|at| *at <= steady()).is_some() {
             self.read_stored_jwks();
         }
-        let has_worked =
-            self.advance_bucket() | self.advance_storage() | self.advance_siblings() | self.advance_compaction();
+        let has_worked = self.advance_bucket() | self.advance_storage();
         if has_worked {
             clock::advance();
         }
-        has_worked | self.advance_lifecycle() | self.handle_link_events() | self.admit_requests()
+        has_worked | self.advance_mode() | self.advance_lifecycle() | self.handle_link_events() | self.admit_requests()
     }
 
     fn timeout(&mut self) -> Option<Duration> {
@@ -94,12 +90,9 @@ impl HostRuntime {
             self.requests.next_timer(),
             self.deferred_requests_due().filter(|_| is_serving),
             self.watches.due().filter(|_| is_serving),
-            self.storage.due(),
-            self.storage.compaction.due().filter(|_| is_serving),
-            self.lifecycle.retry_at,
+            self.storage.due(is_serving),
+            self.mode_due(),
             self.access.reread_at,
-            self.idle_at(),
-            self.lifecycle.recount_at,
         ];
         let due = times.into_iter().flatten().min().filter(|_| self.lifecycle.phase != RuntimePhase::Stopped)?;
         let timeout = due.saturating_sub(now.steady);
@@ -140,7 +133,12 @@ impl HostRuntime {
             Task::Wake(until_ms) => self.take(lifecycle::wake(until_ms)),
             Task::Suspend => self.take(lifecycle::suspend()),
             Task::Leave => self.take(lifecycle::leave()),
-            Task::Settle(receipts) => self.take(outbox::settle(&Vec::from_iter(receipts.iter().map(wit_receipt)))),
+            Task::Settle(receipts) => {
+                self.take(outbox::settle(&Vec::from_iter(receipts.iter().map(wit_receipt))));
+                if self.driver.awaits_resends() {
+                    self.driver.follow_resends(resends::latest());
+                }
+            }
             Task::Receive(bodies) => self.take(inbox::receive(&bodies)),
             Task::Replay(bodies, end) => {
                 let effects = checkpoint::replay(&bodies, end);
@@ -160,13 +158,8 @@ impl HostRuntime {
             Task::Connect => self.link.connect(),
             Task::Disconnect => self.link.disconnect(),
             Task::Retire => {
-                self.storage.siblings.held_frames.clear();
-                if let unsent @ 1.. = self.driver.unsent_writes()
-                    && self.settings.is_on_demand()
-                {
-                    let saved = if self.settings.shares_store() { "are saved but " } else { "" };
-                    self.log("warn", format!("{unsent} writes {saved}have not been sent to the broker"));
-                }
+                self.storage.note_disconnected();
+                self.note_left();
                 self.link.bucket().into_iter().for_each(|access| access.link.disconnect());
                 self.link.remote().into_iter().for_each(|link| link.retire(steady_ms()));
             }
@@ -217,7 +210,6 @@ impl HostRuntime {
             self.log("warn", warning);
         }
         let was_blocked = std::mem::replace(&mut self.is_blocked, self.link.blocked().is_some());
-        self.storage.wants_reread |= self.is_blocked && self.settings.is_on_demand();
         if was_blocked && !self.is_blocked && self.driver.is_linked() {
             self.log("info", "the broker is accepting messages again");
         }
@@ -233,39 +225,37 @@ impl HostRuntime {
         if self.link_error.take().is_some() {
             self.log("info", "reconnected to the broker");
         }
-        (self.requests.has_caught_up, self.requests.awaits_reconnect) = (false, false);
+        self.requests.has_caught_up = false;
         // A replica that merely reconnected has been serving all along, and need not catch up.
         let catches_up = !self.driver.is_awake() || self.driver.is_waking() || self.driver.is_short();
         self.driver.linked(if catches_up { backlog as usize } else { 0 }, now());
         if self.lifecycle.phase == RuntimePhase::Connecting {
-            self.begin_loading(Some(servers));
+            self.begin_loading(servers);
+        } else if self.driver.is_awake() && !self.driver.is_complete() {
+            self.await_bootstrap(steady());
         }
     }
 
     pub(crate) fn note_unlinked(&mut self, reason: String, is_transient: bool) {
-        let (is_starting, is_on_demand) =
-            (self.lifecycle.phase == RuntimePhase::Connecting, self.settings.is_on_demand());
-        let retries_start = is_on_demand || self.settings.values.switch(&table::RETRY_START);
-        if is_starting && !(is_transient && retries_start && !self.lifecycle.is_leaving) {
-            let reason = format!("cannot connect to the broker: {reason}");
-            return if is_on_demand { self.abandon_start(&reason) } else { self.stop(Some(reason)) };
+        if self.lifecycle.phase == RuntimePhase::Connecting {
+            self.fail_first_connection(reason, is_transient);
+        } else {
+            self.record_unlinked(reason);
         }
+    }
+
+    /// Leaves it to the driver to connect again.
+    pub(crate) fn record_unlinked(&mut self, reason: String) {
+        self.record_link_error(reason);
+        self.storage.note_disconnected();
+        self.driver.unlinked(jitter(), now());
+    }
+
+    pub(crate) fn record_link_error(&mut self, reason: String) {
         if self.link_error.as_ref() != Some(&reason) {
             self.log("warn", format!("not connected to the broker, retrying: {reason}"));
         }
         self.link_error = Some(reason);
-        let jitter = Rng::new(random()).next_f64();
-        if is_starting && !is_on_demand {
-            return self.retry_start(jitter);
-        }
-        self.storage.wants_reread = is_on_demand;
-        // The driver reports these as failed, like the frames that were in flight.
-        self.storage.siblings.held_frames.clear();
-        self.requests.awaits_reconnect = is_on_demand && self.driver.is_linked();
-        self.driver.unlinked(jitter, now());
-        if is_starting {
-            self.begin_loading(None);
-        }
     }
 }
 

@@ -19,7 +19,7 @@ use crate::clock::steady;
 use crate::message::{PlainResponse, pairs, text};
 use crate::runtime::HostRuntime;
 use crate::state::requests::RequestProgress;
-use crate::state::storage::HeldOutput;
+use crate::state::saves::HeldOutput;
 use crate::wit::Command;
 
 impl HostRuntime {

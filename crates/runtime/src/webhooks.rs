@@ -9,7 +9,7 @@ use crate::clock::wall_ms;
 use crate::credentials::Lookup;
 use crate::replica::calls::{self, Call, Reply};
 use crate::runtime::{HostRuntime, PendingOperation};
-use crate::state::storage::HeldOutput;
+use crate::state::saves::HeldOutput;
 use crate::wit::{Command, Fetch, Outcome};
 
 const CALL_MS: u32 = 10_000;

@@ -281,9 +281,9 @@ impl ReplicaManager {
             let running = self.ensure_awake(grant, deadline).await?;
             // Wait for the bootstrap, so that the response includes the peers' data. After the
             // timeout, the replica responds from partial state and marks the response as
-            // incomplete.
+            // incomplete. Without a broker there is nothing to wait for.
             let rest = deadline.saturating_duration_since(Instant::now());
-            if !running.is_frozen() {
+            if !running.is_frozen() && running.replica.report().unlinked.is_none() {
                 running.wait_complete(self.environment.bootstrap_wait.min(rest / 2)).await;
             }
             match timeout_at(deadline + LAST_RESPONSE_MAX, running.replica.invoke(request.clone())).await {

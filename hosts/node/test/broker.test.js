@@ -123,6 +123,21 @@ for (const [transport, Adapter] of Object.entries({ library: BrokerAdapter, sock
       await assert.rejects(start({ brokerLog: true, brokerLogMib: 777 }), /already exists with a different size/);
     });
 
+    check("a replica with stored state starts without the broker", async ({ start }, t) => {
+      const [proxy, data] = [await link(t, BROKER), mkdtempSync(join(tmpdir(), "dayfly-outage-"))];
+      const earlier = await start({ broker: proxy.url, data });
+      await earlier.gcounter("n").increment(3);
+      await earlier.close();
+      proxy.cut();
+      const db = await start({ broker: proxy.url, data });
+      assert.equal(await db.gcounter("n").get(), 3);
+      assert.equal((await db.limiter("api", { limit: 5, windowMs: 60_000 }).hit("anna")).remaining, 4);
+      proxy.restore();
+      assert.equal(await db.gcounter("n").increment(1), 4);
+      await db.close();
+      rmSync(data, { recursive: true });
+    });
+
     check("a deleted inbox and log are restored", async ({ start, call, channel, queue }) => {
       const a = await start({ name: "a", brokerLog: true });
       await a.lwwregister("r").set("kept in the log");

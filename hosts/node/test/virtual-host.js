@@ -1,4 +1,5 @@
-// A host for wit/runtime/runtime.wit in virtual time, with a Map as storage and without a broker.
+// A host for wit/runtime/runtime.wit in virtual time, with a Map as storage. It has a broker only
+// as a process of `virtual-cluster.js`.
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -34,31 +35,39 @@ export class VirtualHost {
   /** @type {Exchange[]} */
   exchanges = [];
   #dueMs = Infinity;
+  #process;
 
   /**
    * @param {Record<string, string>} settings
    * @param {Map<string, Uint8Array>} store
+   * @param {Record<string, string>} environment
+   * @param {import("./virtual-cluster.js").VirtualProcess} [process] Supplies time, chance and I/O.
    */
-  constructor(settings = {}, store = new Map(), environment = {}) {
+  constructor(settings = {}, store = new Map(), environment = {}, process = undefined) {
     this.store = store;
-    const wall = () => ({ seconds: BigInt(Math.floor(this.nowMs / 1000)), nanoseconds: (this.nowMs % 1000) * 1e6 });
+    this.#process = process;
+    const nowNs = () => (process ? process.nowNs() : BigInt(this.nowMs) * 1_000_000n);
+    const wall = (ns) => ({ seconds: ns / 1_000_000_000n, nanoseconds: Number(ns % 1_000_000_000n) });
     const wasi = {
-      "wasi:clocks/wall-clock": { now: wall },
-      "wasi:clocks/monotonic-clock": { now: () => BigInt(this.nowMs) * 1_000_000n },
-      "wasi:random/random": { getRandomU64: () => randomBytes(8).readBigUInt64LE() },
+      "wasi:clocks/wall-clock": { now: () => wall(nowNs()) },
+      "wasi:clocks/monotonic-clock": { now: nowNs },
+      "wasi:random/random": { getRandomU64: () => process?.randomU64() ?? randomBytes(8).readBigUInt64LE() },
     };
     const imports = Object.entries({ ...instantiateReplica(compile, wasi), ...wasi });
-    const recorded = imports.map(([name, functions]) => [name.split("@")[0], this.#recorded(functions)]);
+    const recorded = imports.map(([name, functions]) => [
+      name.split("@")[0],
+      process ? functions : this.#recorded(functions),
+    ]);
     this.runtime = instantiateHost(compile, Object.fromEntries(recorded)).runtime;
-    this.runtime.start({
+    this.runtime[process?.isOnDemand ? "startOnDemand" : "start"]({
       host: "test",
       componentHash: "",
       settings: Object.entries(settings),
       environment: Object.entries(environment),
       scheduling: "continuous",
-      transport: "socket",
+      transport: process ? "library" : "socket",
     });
-    this.run();
+    if (!process) this.run();
   }
 
   /** Starts a request, which is a POST if it has a body. */
@@ -86,11 +95,17 @@ export class VirtualHost {
     for (this.#dueMs = this.nowMs; this.#dueMs <= endMs;) {
       assert.ok(polls++ < 500 + ms / 100, "the component polls busily");
       this.nowMs = this.#dueMs;
-      const { commands, timeoutMs = Infinity } = this.runtime.poll();
-      this.#dueMs = this.nowMs + timeoutMs;
-      for (const command of commands) this.#perform(command);
+      this.poll();
     }
     this.nowMs = endMs;
+  }
+
+  /** Polls once, and returns the timeout. */
+  poll() {
+    const { commands, timeoutMs = Infinity } = this.runtime.poll();
+    this.#dueMs = this.nowMs + timeoutMs;
+    for (const command of commands) if (!this.#process?.perform(command)) this.#perform(command);
+    return timeoutMs;
   }
 
   /** Removes the commands of one kind, and returns their values. */

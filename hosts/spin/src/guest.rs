@@ -26,7 +26,7 @@ use dayfly_common::http::HostError;
 use dayfly_runtime::replica::api;
 use futures_util::StreamExt;
 use spin_sdk::http::body::IncomingBodyExt;
-use spin_sdk::http::{Error, Request};
+use spin_sdk::http::{Error, HeaderMap, Request, Uri};
 use spin_sdk::http_service;
 use spin_sdk::wasip3::http::types::{ErrorCode, Response};
 use spin_sdk::wit_bindgen::spawn;
@@ -51,7 +51,7 @@ async fn respond(request: Request) -> Result<Response, ErrorCode> {
         }
     };
     // A probe names the pod's address as its host, and must not keep an idle replica awake.
-    if request.uri().path() == health::PATH {
+    if own_path(request.uri(), request.headers()) == health::PATH {
         return health::respond(&instance, request.method()).await;
     }
     let Some(request) = read(request).await else { return response::error(HostError::truncated_body()) };
@@ -63,6 +63,17 @@ async fn respond(request: Request) -> Result<Response, ErrorCode> {
         (head, false) => response::buffered(head),
         (head, true) => response::streamed(head, pending),
     }
+}
+
+/// Returns the path without the prefix of a route such as `/db/...`.
+fn own_path<'r>(uri: &'r Uri, headers: &'r HeaderMap) -> &'r str {
+    // A route such as `/v1/data/...` exposes only a part of the API, so its prefix must stay.
+    if uri.path().starts_with("/v1/") {
+        return uri.path();
+    }
+    // Spin appends its header to any that the client has sent.
+    let below_route = headers.get_all("spin-path-info").iter().next_back().and_then(|value| value.to_str().ok());
+    below_route.filter(|path| !path.is_empty() && uri.path().ends_with(path)).unwrap_or(uri.path())
 }
 
 /// Reads a whole request. Returns `None` if the client stopped sending its body.
@@ -79,7 +90,7 @@ async fn read(request: Request) -> Option<api::Request> {
     let headers = host.into_iter().chain(headers);
     Some(api::Request {
         method: head.method.as_str().to_owned(),
-        path: head.uri.path().to_owned(),
+        path: own_path(&head.uri, &head.headers).to_owned(),
         query: head.uri.query().unwrap_or_default().to_owned(),
         headers: headers.map(|(name, value)| (name.to_owned(), String::from_utf8_lossy(value).into_owned())).collect(),
         body,

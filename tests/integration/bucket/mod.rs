@@ -13,10 +13,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_test_support::poll::await_that;
+use dayfly_test_support::throttle::OutageProxy;
+use dayfly_tests::application::broker_address;
 use dayfly_tests::client::RawHttpClient;
 use dayfly_tests::counter::CounterFunction;
 use dayfly_tests::function::SimulatedFunction;
-use dayfly_tests::node::{NodeProcess, fresh_cluster};
+use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
 use dayfly_tests::process::{DayflyProcess, program_file};
 use serde_json::{Value, json};
 
@@ -135,6 +137,28 @@ fn function_saves_before_freeze_and_needs_bucket_to_start() -> Result<()> {
     expect(&second.get(VISITS)?, 503, "cannot be listed: AccessDenied")?;
     garage.permit("allow --read")?;
     expect(&second.get(VISITS)?, 200, "\"value\":7")
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
+fn cold_function_serves_its_bucket_without_the_broker() -> Result<()> {
+    let (garage, cluster, broker) = (&Garage::start()?, fresh_cluster("bucket"), broker_url()?);
+    let address = broker_address(&broker)?;
+    let proxy = OutageProxy::to(address.parse()?)?;
+    let proxied = broker.replace(&address, &proxy.address().to_string());
+    let settings = [("DAYFLY_BROKER", &*proxied), ("DAYFLY_CONFIRM", "stored")];
+    let first = function(garage, &cluster, &settings)?;
+    proxy.cut();
+    expect(&first.get(VISITS)?, 503, "no_replica")?;
+    proxy.restore();
+    expect(&first.post(VISITS, &json!({"increment": 7}))?, 200, "")?;
+    first.kill()?;
+    proxy.cut();
+    let second = function(garage, &cluster, &settings)?;
+    let read = second.get(VISITS)?;
+    ensure!(read.value()? == 7 && read.header("dayfly-complete").is_none(), "{read:?}");
+    proxy.restore();
+    await_that("a write is confirmed", || Ok(second.post(VISITS, &json!({"increment": 1}))?.status == 200))
 }
 
 #[test]

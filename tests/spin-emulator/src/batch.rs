@@ -51,7 +51,7 @@ pub fn add_to_linker(linker: &mut Linker<GuestState>) -> Result<()> {
 
 impl store::Host for SpinStateView<'_> {
     async fn open(&mut self, label: String) -> Result<Result<Resource<OpenStore>, store::Error>> {
-        Ok(self.open_store(&label)?.map_err(|error| match error {
+        Ok(self.open_blocking(&label)?.map_err(|error| match error {
             key_value::Error::NoSuchStore => store::Error::NoSuchStore,
             key_value::Error::AccessDenied => store::Error::AccessDenied,
             key_value::Error::StoreTableFull | key_value::Error::Other(_) => store::Error::Other(format!("{error:?}")),

@@ -158,6 +158,7 @@ impl Template {
                 variables: Arc::clone(&self.variables),
                 metrics: Arc::clone(&self.metrics),
                 open: 0,
+                open_calls: Arc::default(),
             },
             table: ResourceTable::new(),
             wasi: wasi.build(),

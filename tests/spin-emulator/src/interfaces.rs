@@ -91,6 +91,8 @@ pub struct SpinState {
     pub metrics: Arc<EmulatorMetrics>,
     /// The number of store handles that the instance has open.
     pub open: u32,
+    /// Each unfinished asynchronous call of the instance holds a clone.
+    pub open_calls: Arc<()>,
 }
 
 /// Borrows an instance's [`SpinState`] together with its resource table.
@@ -121,12 +123,23 @@ pub fn add_to_linker(linker: &mut Linker<GuestState>) -> Result<()> {
     variables::add_to_linker::<_, HasSpinState>(linker, view)
 }
 
-/// Clones the handles to the key-value store and the metrics, for use in an asynchronous call.
-fn kv_store<T>(accessor: &Accessor<T, HasSpinState>) -> (StoreAccess, Arc<EmulatorMetrics>) {
-    accessor.with(|mut access| {
-        let view = access.get();
-        (view.state.kv_store.clone(), Arc::clone(&view.state.metrics))
-    })
+/// What an asynchronous call of the store uses until it finishes.
+struct OpenCall {
+    kv_store: StoreAccess,
+    metrics: Arc<EmulatorMetrics>,
+    _open: Arc<()>,
+}
+
+impl OpenCall {
+    /// Lets the instance run first, as a call to a remote store does.
+    async fn begin<T>(accessor: &Accessor<T, HasSpinState>) -> Self {
+        let call = accessor.with(|mut access| {
+            let SpinState { kv_store, metrics, open_calls, .. } = access.get().state;
+            Self { kv_store: kv_store.clone(), metrics: Arc::clone(metrics), _open: Arc::clone(open_calls) }
+        });
+        tokio::task::yield_now().await;
+        call
+    }
 }
 
 fn other(error: io::Error) -> key_value::Error {
@@ -134,8 +147,18 @@ fn other(error: io::Error) -> key_value::Error {
 }
 
 impl SpinStateView<'_> {
+    /// Opens the store for a blocking call. With Spin's Redis store, such a call can wait forever
+    /// behind the instance's asynchronous ones, so this traps if there are any.
+    pub fn open_blocking(&mut self, label: &String) -> Result<Result<Resource<OpenStore>, key_value::Error>> {
+        wasmtime::ensure!(
+            Arc::strong_count(&self.state.open_calls) == 1,
+            "a blocking store call overlaps another call"
+        );
+        self.open_store(label)
+    }
+
     /// Opens the store with this label, if the manifest allows that.
-    pub fn open_store(&mut self, label: &String) -> Result<Result<Resource<OpenStore>, key_value::Error>> {
+    fn open_store(&mut self, label: &String) -> Result<Result<Resource<OpenStore>, key_value::Error>> {
         // Unknown labels in the manifest are rejected at startup, so `no-such-store` cannot occur.
         if !self.state.labels.contains(label) {
             return Ok(Err(key_value::Error::AccessDenied));
@@ -154,7 +177,7 @@ impl synchronous::Host for SpinStateView<'_> {}
 /// These calls block the whole instance until they return.
 impl synchronous::HostStore for SpinStateView<'_> {
     async fn open(&mut self, label: String) -> Result<Result<Resource<OpenStore>, synchronous::Error>> {
-        Ok(self.open_store(&label)?.map_err(|error| match error {
+        Ok(self.open_blocking(&label)?.map_err(|error| match error {
             key_value::Error::StoreTableFull => synchronous::Error::StoreTableFull,
             key_value::Error::NoSuchStore => synchronous::Error::NoSuchStore,
             key_value::Error::AccessDenied => synchronous::Error::AccessDenied,
@@ -195,7 +218,7 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasSpinState {
         _store: Resource<OpenStore>,
         key: String,
     ) -> Result<Result<Option<Vec<u8>>, key_value::Error>> {
-        let (kv_store, metrics) = kv_store(accessor);
+        let OpenCall { kv_store, metrics, _open } = OpenCall::begin(accessor).await;
         let value = kv_store.call(|store| store.get(&key)).await.map_err(other);
         if let Ok(value) = &value {
             let mut kv = metrics.kv.lock().unwrap();
@@ -211,7 +234,7 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasSpinState {
         key: String,
         value: Vec<u8>,
     ) -> Result<Result<(), key_value::Error>> {
-        let (kv_store, metrics) = kv_store(accessor);
+        let OpenCall { kv_store, metrics, _open } = OpenCall::begin(accessor).await;
         let bytes = value.len() as u64;
         let done = kv_store.write(|store| store.set(&key, value)).await.map_err(other);
         if done.is_ok() {
@@ -227,7 +250,7 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasSpinState {
         _store: Resource<OpenStore>,
         key: String,
     ) -> Result<Result<(), key_value::Error>> {
-        let (kv_store, metrics) = kv_store(accessor);
+        let OpenCall { kv_store, metrics, _open } = OpenCall::begin(accessor).await;
         let (keys, metrics) = ([key], &metrics.kv);
         Ok(kv_store.delete(&keys, metrics).await.map_err(other))
     }
@@ -237,7 +260,7 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasSpinState {
         _store: Resource<OpenStore>,
         key: String,
     ) -> Result<Result<bool, key_value::Error>> {
-        let (kv_store, _) = kv_store(accessor);
+        let OpenCall { kv_store, _open, .. } = OpenCall::begin(accessor).await;
         Ok(kv_store.call(|store| store.get(&key)).await.map(|value| value.is_some()).map_err(other))
     }
 
@@ -245,7 +268,7 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasSpinState {
         accessor: &Accessor<T, Self>,
         _store: Resource<OpenStore>,
     ) -> Result<(StreamReader<String>, FutureReader<Result<(), key_value::Error>>)> {
-        let (kv_store, _) = kv_store(accessor);
+        let OpenCall { kv_store, _open, .. } = OpenCall::begin(accessor).await;
         let (keys, listing) = kv_store.list();
         let end = async { Ok::<_, wasmtime::Error>(listing.await?.map_err(other)) };
         accessor.with(|mut access| {

@@ -65,12 +65,13 @@ impl HttpRoute {
         Ok(route)
     }
 
-    /// Returns whether the route matches `path`.
-    pub fn matches(&self, path: &str) -> bool {
+    /// Returns the part of `path` that the route's `...` matches, or `None` if the route does not
+    /// match.
+    pub fn rest_of<'p>(&self, path: &'p str) -> Option<&'p str> {
         match self {
-            Self::Exact(exact) => path == exact,
+            Self::Exact(exact) => (path == exact).then_some(""),
             Self::Below(prefix) => {
-                path.strip_prefix(prefix.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+                path.strip_prefix(prefix.as_str()).filter(|rest| rest.is_empty() || rest.starts_with('/'))
             }
         }
     }
@@ -279,11 +280,16 @@ mod tests {
 
     #[test]
     fn wildcard_routes_match_subpaths() {
-        let all = HttpRoute::parse("/...").unwrap();
-        assert!(all.matches("/") && all.matches("/v1/data"));
-        let below = HttpRoute::parse("/v1/...").unwrap();
-        assert!(below.matches("/v1") && below.matches("/v1/data") && !below.matches("/v12"));
-        let exact = HttpRoute::parse("/v1").unwrap();
-        assert!(exact.matches("/v1") && !exact.matches("/v1/data"));
+        for (route, path, rest) in [
+            ("/...", "/", Some("/")),
+            ("/...", "/v1/data", Some("/v1/data")),
+            ("/v1/...", "/v1", Some("")),
+            ("/v1/...", "/v1/data", Some("/data")),
+            ("/v1/...", "/v12", None),
+            ("/v1", "/v1", Some("")),
+            ("/v1", "/v1/data", None),
+        ] {
+            assert_eq!(HttpRoute::parse(route).unwrap().rest_of(path), rest, "{path} under {route}");
+        }
     }
 }

@@ -11,7 +11,7 @@ use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::uri::{Authority, Scheme};
-use axum::http::{StatusCode, Uri, header};
+use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use http_body_util::BodyExt;
@@ -72,16 +72,17 @@ async fn serve(router: Router, address: SocketAddr) -> Result<SocketAddr> {
     Ok(address)
 }
 
-async fn handle_request(State(state): State<Arc<ServerState>>, request: Request) -> Response {
+async fn handle_request(State(state): State<Arc<ServerState>>, mut request: Request) -> Response {
     // Spin serves this prefix itself, so its health route succeeds whatever the application does.
     match request.uri().path().strip_prefix("/.well-known/spin/") {
         Some("health") => return "OK".into_response(),
         Some(_) => return StatusCode::NOT_FOUND.into_response(),
         None => {}
     }
-    if !state.route.matches(request.uri().path()) {
+    let Some(Ok(rest)) = state.route.rest_of(request.uri().path()).map(HeaderValue::from_str) else {
         return StatusCode::NOT_FOUND.into_response();
-    }
+    };
+    request.headers_mut().append("spin-path-info", rest);
     match dispatch(&state, request).await {
         Ok(response) => response,
         Err(error) => {

@@ -93,6 +93,12 @@ struct UnconfirmedFrame {
 }
 
 impl UnconfirmedFrame {
+    fn new(first_id: FrameId, route: Route, body: Vec<u8>) -> Self {
+        let (first_message, writes, written_at) = (None, Vec::new(), None);
+        let (resend_at, wait_ms, is_withheld) = (None, RESEND_MIN_MS, false);
+        Self { first_id, route, body, first_message, writes, written_at, resend_at, wait_ms, is_withheld }
+    }
+
     fn has_failed_writes(&self) -> bool {
         self.resend_at.is_some() && !self.writes.is_empty()
     }
@@ -108,6 +114,8 @@ pub struct Outbox {
     unsettled_writes: usize,
     /// The recipient of each unicast frame whose publish outcome is pending.
     addressed: BTreeMap<FrameId, String>,
+    /// The former and the new id of each frame in the latest resend.
+    pub latest_resend: Vec<(FrameId, FrameId)>,
 }
 
 impl Outbox {
@@ -204,26 +212,24 @@ impl Outbox {
     /// # Panics
     /// Panics if there is no batch.
     pub fn send_batch(&mut self, route: Route, body: Vec<u8>, now: Timestamp) -> Frame {
-        let batch = self.batch.take().expect("the caller encoded the body from the batch");
+        let OutboxBatch { id, writes, .. } = self.batch.take().expect("the caller encoded the body from the batch");
         self.batch_sent_at = Some(now);
-        let frame = self.send(batch.id, route, body, batch.writes, None);
-        self.unsettled.entry(frame.id).and_modify(|it| it.written_at = Some(now));
-        frame
+        self.send(id, UnconfirmedFrame { writes, written_at: Some(now), ..UnconfirmedFrame::new(id, route, body) })
     }
 
     /// Creates a frame that broadcasts the merged deltas of peers, and keeps it until the broker
     /// confirms it. `first_message` is the number of the broker message that delivered the first of
     /// those deltas.
     pub fn send_combined(&mut self, body: Vec<u8>, first_message: u64) -> Frame {
-        let id = self.next_id();
-        self.send(id, Route::Everyone, body, Vec::new(), Some(first_message))
+        let (id, first_message) = (self.next_id(), Some(first_message));
+        self.send(id, UnconfirmedFrame { first_message, ..UnconfirmedFrame::new(id, Route::Everyone, body) })
     }
 
     /// Creates a frame that forwards remote writes to a neighbour. It is resent if the publish
     /// fails.
     pub fn forward(&mut self, route: Route, body: Vec<u8>) -> Frame {
         let id = self.next_id();
-        self.send(id, route, body, Vec::new(), None)
+        self.send(id, UnconfirmedFrame::new(id, route, body))
     }
 
     /// Handles the loss of the inbox of replica `from`. Unconfirmed frames addressed to it are
@@ -242,31 +248,10 @@ impl Outbox {
         }
     }
 
-    fn send(
-        &mut self,
-        id: FrameId,
-        route: Route,
-        body: Vec<u8>,
-        writes: Vec<PendingWrite>,
-        first_message: Option<u64>,
-    ) -> Frame {
-        self.address(id, &route);
-        let frame = Frame { id, route: route.clone(), body: body.clone(), ttl_ms: None };
-        let (first_id, resend_at, wait_ms, is_withheld) = (id, None, RESEND_MIN_MS, false);
-        self.hold(
-            id,
-            UnconfirmedFrame {
-                first_id,
-                route,
-                body,
-                first_message,
-                writes,
-                written_at: None,
-                resend_at,
-                wait_ms,
-                is_withheld,
-            },
-        );
+    fn send(&mut self, id: FrameId, held: UnconfirmedFrame) -> Frame {
+        let frame = Frame { id, route: held.route.clone(), body: held.body.clone(), ttl_ms: None };
+        self.address(id, &frame.route);
+        self.hold(id, held);
         frame
     }
 
@@ -321,17 +306,13 @@ impl Outbox {
         let failed = self.unsettled.iter().filter(|(_, unsettled)| unsettled.resend_at.is_some());
         let mut due: Vec<FrameId> = failed.map(|(id, _)| *id).collect();
         due.sort_by_key(|id| self.unsettled[id].first_id);
-        due.into_iter()
-            .map(|id| {
-                let mut unsettled = self.release(id).expect("the id was just collected");
-                unsettled.resend_at = None;
-                unsettled.wait_ms = (unsettled.wait_ms * 2).min(RESEND_MAX_MS);
-                let (id, route, body) = (self.next_id(), unsettled.route.clone(), unsettled.body.clone());
-                self.address(id, &route);
-                self.hold(id, unsettled);
-                Frame { id, route, body, ttl_ms: None }
-            })
-            .collect()
+        self.latest_resend = due.into_iter().map(|former| (former, self.next_id())).collect();
+        self.latest_resend.clone().into_iter().map(|(former, id)| self.resend_as(former, id)).collect()
+    }
+
+    fn resend_as(&mut self, former: FrameId, id: FrameId) -> Frame {
+        let held = self.release(former).expect("the id was just collected");
+        self.send(id, UnconfirmedFrame { resend_at: None, wait_ms: (held.wait_ms * 2).min(RESEND_MAX_MS), ..held })
     }
 
     /// Delays the resend of all failed frames by the longest backoff.

@@ -7,7 +7,7 @@ use super::sealing::KeyState;
 use crate::config::KeyLimits;
 use crate::dissemination::overlay;
 use crate::dissemination::overlay::{OverlayError, OverlayState};
-use crate::effect::{Effects, Part};
+use crate::effect::{Effects, FrameId, Part};
 use crate::http::Request;
 use crate::ids::dot::WriterId;
 use crate::time::Turn;
@@ -26,6 +26,11 @@ impl Replica {
     pub fn reconnected(&mut self) {
         self.calls.has_reconnected = true;
         self.node.inbox_check.invalidate();
+    }
+
+    /// Returns the former and the new id of each frame in the latest resend.
+    pub fn latest_resend(&self) -> &[(FrameId, FrameId)] {
+        &self.node.outbox.latest_resend
     }
 
     /// Disables folding in the whole cluster while this replica is a member.

@@ -49,7 +49,7 @@ impl Replica {
             Ok(result) => result,
             Err(error) => (ApiResponse::error(&error), None),
         };
-        let is_complete = self.node.repair.is_complete() && !response.is_backfilling;
+        let is_complete = self.node.can_serve() && !response.is_backfilling;
         if response.etag().is_some_and(|etag| api::if_none_match(&request.headers, etag)) {
             response = response.not_modified();
         }

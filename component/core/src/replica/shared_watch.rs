@@ -13,7 +13,7 @@ const WORK_MAX_BYTES: usize = 16 << 20;
 impl Replica {
     pub(super) fn poll_watches(&mut self, list: &WatchList, turn: &mut Turn<'_>) -> Result<ApiResponse, RequestError> {
         // Like an event stream, a watch never shows the partial data of a bootstrapping replica.
-        if !self.node.repair.is_complete() {
+        if !self.node.can_serve() {
             return Err(RequestError::NotYet);
         }
         self.follow_changes(0, turn);

@@ -21,7 +21,7 @@ pub fn read(
     turn: &mut Turn<'_>,
 ) -> Result<ApiResponse, RequestError> {
     // During bootstrap, a minimum or top-k over partial data may be arbitrarily wrong.
-    let is_complete = node.repair.is_complete();
+    let is_complete = node.can_serve();
     let view = match views.read(name, &node.store, turn.now) {
         Err(RequestError::NoSuchView) if until.is_some() && !is_complete => return Err(RequestError::NotYet),
         view => view?,

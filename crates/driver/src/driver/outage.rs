@@ -2,15 +2,27 @@
 
 use std::time::Duration;
 
-use super::Driver;
-use crate::host::{FrameId, Host, Now};
+use super::{ConnectionPhase, Driver};
+use crate::frames::Fingerprint;
+use crate::host::{BrokerOutcome, FrameId, Host, Now, Receipt};
+use crate::responses::EarlyEnd;
+use crate::task::Action;
 
 /// A connected broker counts as away once it has reported no publish outcome for this long.
 pub(super) const AWAY_AFTER: Duration = Duration::from_secs(2);
+/// How long responses wait for the first attempt to replace a lost connection.
+pub(super) const RECONNECT_WAIT: Duration = Duration::from_millis(500);
+/// The longest pause between the attempts of a replica that reconnects eagerly.
+pub(super) const EAGER_PAUSE: Duration = Duration::from_millis(250);
+/// How long such a replica waits for a connection when it wakes. The clients' adapters allow 1.8 s
+/// for a whole request.
+pub const EAGER_WAIT: Duration = Duration::from_millis(1_200);
 /// After this long without a publish outcome, the replica is not ready.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 /// How long a best-effort write waits for its confirm.
 pub const BEST_EFFORT_WAIT: Duration = Duration::from_millis(250);
+/// The id in a receipt that only reports an outage (`wit/outbox.wit`).
+const NO_FRAME: FrameId = 0;
 const BROKER_HEADER: &str = "dayfly-broker";
 /// The default maximum number of responses that wait for a broker that is away.
 pub(super) const WAITING_MAX: usize = 128;
@@ -54,6 +66,39 @@ impl<H: Host> Driver<H> {
         self.outage_at(now).is_some_and(|at| at <= now.steady)
     }
 
+    /// Returns whether the broker has an outage that a new connection has not ended at once.
+    pub fn is_unreachable(&self, now: Now) -> bool {
+        self.polling.is_none() && self.has_outage(now) && !self.is_reconnecting(now)
+    }
+
+    /// Returns whether a connection has just been lost, and the next may open at once.
+    pub(super) fn is_reconnecting(&self, now: Now) -> bool {
+        self.reconnect_deadline.is_some_and(|deadline| now.steady < deadline)
+    }
+
+    /// Keeps the pauses between connection attempts short, makes an attempt before a write succeeds
+    /// without the broker, and lets a waking replica serve requests after the first failed attempt.
+    /// This suits a replica whose clients may reach a connected peer with their next request.
+    pub fn reconnect_eagerly(&mut self) {
+        self.is_eager = true;
+    }
+
+    /// Reports an outage to a bootstrapping component, which then serves its checkpoint. Otherwise
+    /// it would learn of the outage only after reconnecting, or after a longer silence.
+    pub(super) fn report_outage(&mut self, now: Now) {
+        let is_due = self.is_awake() && !self.is_complete() && self.is_unreachable(now);
+        if !std::mem::replace(&mut self.has_reported_outage, is_due) && is_due {
+            self.receipts.push(Receipt { id: NO_FRAME, verdict: BrokerOutcome::Failed, took: None });
+        }
+    }
+
+    fn retry_link_for_write(&mut self, now: Now) {
+        if self.is_eager && matches!(self.link, ConnectionPhase::Down(_)) {
+            self.link = ConnectionPhase::Down(now.steady);
+            self.reconnect_deadline = Some(now.steady + BEST_EFFORT_WAIT);
+        }
+    }
+
     /// Returns when an outage began, or will begin unless the broker responds.
     fn outage_at(&self, now: Now) -> Option<Duration> {
         if self.is_cut_off || self.was_rejected {
@@ -69,7 +114,8 @@ impl<H: Host> Driver<H> {
     /// Returns when the wait of a response next ends.
     pub(super) fn responses_due(&self, now: Now) -> Option<Duration> {
         let until = self.responses.next()?;
-        let outage_at = self.outage_at(now).filter(|at| *at < until && self.responses.depend_on_outage());
+        let outage_at = self.outage_at(now).map(|at| at.max(self.reconnect_deadline.unwrap_or_default()));
+        let outage_at = outage_at.filter(|at| *at < until && self.responses.depend_on_outage());
         Some(outage_at.unwrap_or(until))
     }
 
@@ -95,7 +141,7 @@ impl<H: Host> Driver<H> {
 
     /// Returns whether the host must reject a write that would wait for the broker.
     pub fn has_too_many_waiting(&self, now: Now) -> bool {
-        self.is_broker_away(now) && self.responses.len() >= self.waiting_max
+        self.is_broker_away(now) && !self.is_reconnecting(now) && self.responses.len() >= self.waiting_max
     }
 
     /// Sets how many responses may wait for a broker that is away.
@@ -103,17 +149,33 @@ impl<H: Host> Driver<H> {
         self.waiting_max = count;
     }
 
-    /// Like [`Driver::respond_after`], but waits only briefly, and not at all if the broker is
-    /// away. The host treats `Action::Unconfirmed` for this response as a success.
+    /// Like [`Driver::respond_after`], but waits only briefly, and not at all in an outage. The
+    /// host treats `Action::Unconfirmed` for this response as a success.
     pub fn respond_soon(&mut self, id: FrameId, response: H::Answer, now: Now) {
-        let wait = if self.is_broker_away(now) { Duration::ZERO } else { BEST_EFFORT_WAIT };
-        self.responses.add(id, now.steady + wait, response);
+        self.retry_link_for_write(now);
+        let wait =
+            if self.is_broker_away(now) && !self.is_reconnecting(now) { Duration::ZERO } else { BEST_EFFORT_WAIT };
+        self.responses.add(id, now.steady + wait, Some(EarlyEnd::OutageOrEcho), response);
         self.group_commit.note_write();
     }
 
-    /// Like [`Driver::respond_after`], but stops waiting in an [outage](Driver::has_outage).
+    /// Responds to the best-effort writes of a frame that has returned in the replica's own inbox.
+    /// The broker has then passed it to the peers too, and only its disk sync is outstanding.
+    pub(super) fn note_echo(&mut self, body: &H::Body, now: Now) {
+        let is_echo_of = |id: &FrameId| {
+            self.frames.fingerprint(*id).is_some_and(|own| H::body_content(body).map(Fingerprint::of) == Some(own))
+        };
+        let Some(id) = self.responses.awaiting_echo().find(is_echo_of) else { return };
+        let responses = self.responses.take_echoed(id);
+        self.group_commit.note_acknowledged(responses.len(), self.responses.len(), &self.frames, now.steady);
+        self.actions.extend(responses.into_iter().map(Action::Answer));
+    }
+
+    /// Like [`Driver::respond_after`], but stops waiting in an [outage](Driver::has_outage). A
+    /// connection that is replaced at the first attempt does not end the wait.
     pub fn respond_unless_outage(&mut self, id: FrameId, response: H::Answer, now: Now) {
-        self.responses.add_until_outage(id, now.steady + self.policy.confirm, response);
+        self.retry_link_for_write(now);
+        self.responses.add(id, now.steady + self.policy.confirm, Some(EarlyEnd::Outage), response);
         self.group_commit.note_write();
     }
 }

@@ -33,7 +33,7 @@ use StepOutcome::{EndTurn, Last, More, Next, Once, Restart};
 type Step<H> = fn(&mut Driver<H>, Now) -> StepOutcome<H>;
 
 impl<H: Host> Driver<H> {
-    const STEPS: [Step<H>; 22] = [
+    const STEPS: [Step<H>; 23] = [
         Self::disconnect,
         Self::thaw,
         Self::connect,
@@ -41,6 +41,7 @@ impl<H: Host> Driver<H> {
         Self::reload_after_restart,
         Self::report_reconnection,
         Self::settle,
+        Self::give_up_resends,
         Self::announce,
         Self::report_lost_log,
         Self::suspend_or_leave,
@@ -196,6 +197,7 @@ impl<H: Host> Driver<H> {
     }
 
     fn settle(&mut self, now: Now) -> StepOutcome<H> {
+        self.report_outage(now);
         if self.is_linked() {
             self.receipts.extend(self.frames.fail_stale());
         }
@@ -215,13 +217,16 @@ impl<H: Host> Driver<H> {
                     );
                     self.actions.extend(responses.map(Action::Answer));
                 }
-                BrokerOutcome::Failed | BrokerOutcome::Unroutable => {
-                    self.actions.extend(self.responses.take(receipt.id).map(Action::Unconfirmed));
-                }
+                BrokerOutcome::Failed | BrokerOutcome::Unroutable => self.note_failed(receipt),
             }
         }
         self.parked.note_change();
         Once(Task::Settle(receipts))
+    }
+
+    fn give_up_resends(&mut self, _: Now) -> StepOutcome<H> {
+        self.fail_lost_frames();
+        Next
     }
 
     fn suspend_or_leave(&mut self, _: Now) -> StepOutcome<H> {
@@ -297,7 +302,7 @@ impl<H: Host> Driver<H> {
     }
 
     fn expire_responses(&mut self, now: Now) -> StepOutcome<H> {
-        let expired = self.responses.take_expired(now.steady, self.has_outage(now));
+        let expired = self.responses.take_expired(now.steady, self.has_outage(now) && !self.is_reconnecting(now));
         self.actions.extend(expired.into_iter().map(Action::Unconfirmed));
         Next
     }

@@ -96,6 +96,8 @@ fn waiting_writes_are_bounded_only_while_the_broker_is_away() {
     rig.settle(1, BrokerOutcome::Confirmed);
     assert!(!rig.driver.has_too_many_waiting(rig.now()));
     rig.driver.unlinked(0.0, rig.now());
+    assert!(!rig.driver.has_too_many_waiting(rig.now()), "the next attempt may connect");
+    rig.driver.unlinked(0.0, rig.now());
     assert!(rig.driver.has_too_many_waiting(rig.now()));
 }
 
@@ -109,4 +111,66 @@ fn best_effort_write_waits_briefly_or_not_at_all() {
     rig.advance(2_000);
     rig.driver.respond_soon(1, "second", rig.now());
     assert_eq!(rig.turn(), ["unconfirmed second"]);
+}
+
+#[test]
+fn only_a_best_effort_write_is_acknowledged_at_its_echo() {
+    let mut rig = Rig::started(LONG);
+    rig.write("confirmed", 1);
+    rig.driver.respond_soon(1, "hit", rig.now());
+    rig.driver.respond_unless_outage(1, "logout", rig.now());
+    rig.driver.delivered(Source::Inbox, 1, "frame two", rig.now());
+    assert_eq!(rig.turn(), ["receive 1", "acknowledge [1]"]);
+    rig.driver.delivered(Source::Inbox, 2, "frame one", rig.now());
+    assert_eq!(rig.turn(), ["answer hit", "receive 1", "acknowledge [2]"]);
+    assert_eq!(rig.settle(1, BrokerOutcome::Confirmed), ["answer confirmed", "answer logout", "settle 1"]);
+}
+
+#[test]
+fn response_follows_its_resends_until_the_first_deadline() {
+    for is_confirmed in [true, false] {
+        let mut rig = Rig::started(LONG);
+        rig.write("write", 1);
+        for id in 1..=2 {
+            rig.driver.unlinked(0.0, rig.now());
+            rig.advance(4_000);
+            rig.resent = vec![(id, id + 1)];
+            rig.driver.linked(0, rig.now());
+            assert_eq!(rig.turn(), ["reconnected".to_owned(), "settle 1".to_owned(), format!("publish [{}]", id + 1)]);
+        }
+        assert!(rig.advance(1_999).is_empty());
+        match is_confirmed {
+            true => assert_eq!(rig.settle(3, BrokerOutcome::Confirmed), ["answer write", "settle 1"]),
+            false => assert_eq!(rig.advance(1), ["unconfirmed write"]),
+        }
+    }
+}
+
+#[test]
+fn wait_that_ends_in_an_outage_outlasts_only_the_first_attempt_to_reconnect() {
+    let mut rig = Rig::started(LONG);
+    rig.write("confirmed", 1);
+    rig.driver.respond_unless_outage(1, "login", rig.now());
+    rig.driver.unlinked(0.0, rig.now());
+    assert_eq!(rig.advance(50), ["connect"]);
+    rig.driver.unlinked(0.0, rig.now());
+    assert_eq!(rig.turn(), ["unconfirmed login"]);
+}
+
+#[test]
+fn bootstrapping_component_learns_of_each_outage_once() {
+    let mut rig = Rig::started(LONG);
+    for outages in 1..=2 {
+        rig.driver.unlinked(0.0, rig.now());
+        rig.turn();
+        assert_eq!(rig.outage_reports, outages - 1, "the first attempt to reconnect may still succeed");
+        for _ in 0..3 {
+            rig.advance(1_000);
+            rig.driver.unlinked(0.0, rig.now());
+        }
+        assert_eq!(rig.outage_reports, outages);
+        rig.driver.linked(0, rig.now());
+        rig.turn();
+        rig.driver.settled([], rig.now());
+    }
 }

@@ -86,6 +86,14 @@ impl Host for Native {
     fn body_bytes(body: &Bytes) -> usize {
         body.len()
     }
+
+    fn frame_content(frame: &Frame) -> Option<&[u8]> {
+        Some(&frame.body)
+    }
+
+    fn body_content(body: &Bytes) -> Option<&[u8]> {
+        Some(body)
+    }
 }
 
 impl From<contract::Effects> for Effects<Frame> {

@@ -50,8 +50,8 @@ impl AccessControl {
                 JwksSource::Inline(json) => identity::set_jwks(json).map_err(|reason| load_error(&reason))?,
                 JwksSource::Url(_) | JwksSource::File(_) => cache = Some(JwksCache::new(provider.refresh_ms)),
             }
-            if let (JwksSource::Url(url), true) = (&provider.jwks, settings.is_on_demand()) {
-                entry = Some(JwksStoreEntry::new(&url.to_string(), values.secret_given(&table::CLUSTER_KEYS)));
+            if let JwksSource::Url(url) = &provider.jwks {
+                entry = settings.jwks_store_entry(&url.to_string());
             }
         }
         let list = |setting| values.list_given(setting).unwrap_or_default().to_vec();
@@ -90,12 +90,8 @@ impl AccessControl {
             Caller::Network => !self.policy.hosts.is_empty(),
         };
         let header = |name: &str| header(&request.headers, name);
-        let admit = |policy: &OriginPolicy| policy.admit(header("host"), header("origin"));
-        let admitted = match settings.is_on_demand().then(|| self.policy.for_application(header("host"))) {
-            Some(None) => return Ok(None),
-            Some(Some(policy)) => admit(&policy),
-            None => admit(&self.policy),
-        };
+        let Some(policy) = settings.origin_policy(&self.policy, header("host")) else { return Ok(None) };
+        let admitted = policy.admit(header("host"), header("origin"));
         let setting = |name: &str| format!("the setting {}", settings.values.spelling(name));
         admitted.map_err(|rejection| HostError::foreign(&rejection, setting))?;
         match header("origin").zip(preflight_headers(&request.method, header)) {

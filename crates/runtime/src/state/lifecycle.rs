@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use dayfly_driver::Backoff;
-
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RuntimePhase {
     /// The replica will start with the next request.
@@ -27,9 +25,6 @@ pub struct LifecycleProgress {
     pub is_leaving: bool,
     /// The reason why the replica has stopped, unless it left gracefully.
     pub error: Option<String>,
-    /// When to try again to open the first connection.
-    pub retry_at: Option<Duration>,
-    pub backoff: Backoff,
     /// The deadline of the current invocation, in Unix milliseconds.
     pub invocation_until_ms: Option<u64>,
     /// Whether the driver has yet to learn that the invocation has ended.
@@ -44,15 +39,9 @@ pub struct LifecycleProgress {
     pub start_deadline_ms: Option<u64>,
     /// The bootstrap timeout of a replica that starts once the checkpoint has been read.
     pub pending_start: Option<u32>,
-    /// When a bootstrapping replica that runs on demand next checks that a peer can still serve it.
-    pub recount_at: Option<Duration>,
     /// When the start began.
     pub began: Duration,
-    /// When the first connection attempt ended, and the load began.
-    pub load_began: Duration,
     /// How long the replica took to start and bootstrap, once it has.
     pub bootstrap_time: Option<Duration>,
-    /// When a replica that runs on demand is to leave, and when it leaves despite unfinished work.
-    pub idle: Option<(Duration, Duration)>,
     pub has_warned: bool,
 }

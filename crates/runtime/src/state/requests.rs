@@ -82,10 +82,8 @@ pub struct OpenRequests {
     pub has_caught_up: bool,
     /// Authorized requests that have not been passed to the driver.
     pub arrived: VecDeque<u32>,
-    /// Whether a connection has just been lost, and writes wait for one attempt to replace it.
-    pub awaits_reconnect: bool,
-    /// Those writes, writes that wait for further ones, and watches that arrived between
-    /// invocations, which must not wake the replica.
+    /// Writes that wait for further ones, and watches that arrived between invocations, which must
+    /// not wake the replica.
     pub postponed: BTreeSet<u32>,
     pub bootstrapping: Vec<u32>,
     pub polls: PollQueue<u32, Duration>,
@@ -103,7 +101,6 @@ impl OpenRequests {
             bootstrap_deadline: None,
             has_caught_up: false,
             arrived: VecDeque::new(),
-            awaits_reconnect: false,
             postponed: BTreeSet::new(),
             bootstrapping: Vec::new(),
             polls: PollQueue::new(steady()),

@@ -23,7 +23,9 @@ use super::{availability, fetch, log};
 enum Event {
     /// A request's task has called the runtime.
     Called,
-    Completed(Vec<Completion>),
+    /// The store has performed a batch of commands.
+    Stored(Vec<Completion>),
+    Failed(u32, &'static str),
     Fetched(u32, Result<fetch::Fetched, String>),
     Socket(SocketEvent),
     Logged,
@@ -38,13 +40,23 @@ struct EventLoop {
     pending: FuturesUnordered<LocalBoxFuture<'static, Event>>,
     timer: Option<(Duration, LocalBoxFuture<'static, ()>)>,
     awaits_quiet: bool,
+    /// The commands that wait for the store's present batch.
+    store: StoreCommands,
+    is_store_busy: bool,
 }
 
 /// Runs until the runtime has no timer and no operation in progress.
 pub async fn run(instance: Rc<SpinInstance>) {
     let connection = BrokerConnection::new(instance.broker.clone());
-    let mut this =
-        EventLoop { instance, connection, pending: FuturesUnordered::new(), timer: None, awaits_quiet: false };
+    let mut this = EventLoop {
+        instance,
+        connection,
+        pending: FuturesUnordered::new(),
+        timer: None,
+        awaits_quiet: false,
+        store: StoreCommands::default(),
+        is_store_busy: false,
+    };
     this.handle(Event::Called);
     loop {
         let Turn { commands, timeout_ms } = this.instance.runtime.borrow_mut().poll();
@@ -72,7 +84,7 @@ impl Drop for EventLoop {
 
 impl EventLoop {
     fn perform(&mut self, commands: Vec<Command>) {
-        let (mut lines, mut store) = (Vec::new(), StoreCommands::default());
+        let mut lines = Vec::new();
         for command in commands {
             match command {
                 Command::Broker(command) => self.connection.perform(command),
@@ -88,30 +100,31 @@ impl EventLoop {
                     self.pending.push(fetch::send(request).map(move |it| Event::Fetched(id, it)).boxed_local());
                 }
                 Command::ReadFile((id, _)) => {
-                    let failed = Outcome::Failed("a Spin guest has no files".to_owned());
-                    self.pending.push(ready(Event::Completed(vec![(id, failed)])).boxed_local());
+                    self.pending.push(ready(Event::Failed(id, "a Spin guest has no files")).boxed_local());
                 }
-                Command::StoreList(id) => store.lists.push(id),
-                Command::StoreGet(command) => store.gets.push(command),
-                Command::StorePut(command) => store.puts.push(command),
-                Command::StoreDelete(command) => store.deletes.push(command),
+                Command::StoreList(id) => self.store.lists.push(id),
+                Command::StoreGet(command) => self.store.gets.push(command),
+                Command::StorePut(command) => self.store.puts.push(command),
+                Command::StoreDelete(command) => self.store.deletes.push(command),
                 Command::Log((_, line)) | Command::Stopped(Some(line)) => lines.push(line),
                 Command::Started | Command::Ready | Command::Suspended(_) | Command::Stopped(None) => {}
             }
         }
         self.pending.extend(self.connection.take_operations().map(|it| it.map(Event::Socket).boxed_local()));
-        if !store.is_empty() {
-            self.begin_store_commands(store);
+        if !self.store.is_empty() && !self.is_store_busy {
+            self.begin_store_commands();
         }
         if !lines.is_empty() {
             self.pending.push(log::write(lines).map(|()| Event::Logged).boxed_local());
         }
     }
 
-    fn begin_store_commands(&self, commands: StoreCommands) {
+    fn begin_store_commands(&mut self) {
+        self.is_store_busy = true;
+        let commands = std::mem::take(&mut self.store);
         let operation = async move {
             availability::until_quiet().await;
-            Event::Completed(commands.perform().await)
+            Event::Stored(commands.perform().await)
         };
         self.pending.push(operation.boxed_local());
     }
@@ -149,10 +162,12 @@ impl EventLoop {
         let mut runtime = self.instance.runtime.borrow_mut();
         match event {
             Event::Called => self.pending.push(self.instance.called.wait().map(|()| Event::Called).boxed_local()),
-            Event::Completed(completions) => {
+            Event::Stored(completions) => {
+                self.is_store_busy = false;
                 availability::note_activity();
                 completions.into_iter().for_each(|(id, outcome)| runtime.complete(id, outcome));
             }
+            Event::Failed(id, reason) => runtime.complete(id, Outcome::Failed(reason.to_owned())),
             Event::Fetched(id, Ok((status, headers, body))) => runtime.complete_fetch(id, status, &headers, body),
             Event::Fetched(id, Err(reason)) => runtime.complete(id, Outcome::Failed(reason)),
             Event::Socket(event) => {

@@ -2,8 +2,12 @@
 //!
 //! With the default SQLite store, every call blocks its instance, and every write syncs the disk.
 //! The reads and the deletions of one turn are therefore combined into one call each.
+//!
+//! A blocking call must not overlap an asynchronous one. Spin does not run an instance's other calls
+//! meanwhile, and they keep their places in the queue of the Redis store's only connection. The
+//! blocking call would wait behind them forever, and so would all other instances.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -12,7 +16,7 @@ use futures_util::future::join_all;
 use spin_sdk::key_value::{Error, Store};
 
 use super::blocking_store;
-use super::clock::timeout_ms;
+use super::clock::{sleep_ms, timeout_ms};
 
 /// Label of the key-value store. `spin.toml` must grant access to it.
 const LABEL: &str = "default";
@@ -23,12 +27,30 @@ const PING_KEY: &str = "dayfly:ping";
 
 thread_local! {
     static STORE: OnceCell<Rc<Store>> = const { OnceCell::new() };
+    /// The number of unfinished asynchronous calls, in all tasks.
+    static OPEN_CALLS: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Counts an asynchronous call until it has finished or was cancelled.
+struct OpenCall;
+
+impl OpenCall {
+    fn begin() -> Self {
+        OPEN_CALLS.set(OPEN_CALLS.get() + 1);
+        Self
+    }
+}
+
+impl Drop for OpenCall {
+    fn drop(&mut self) {
+        OPEN_CALLS.set(OPEN_CALLS.get() - 1);
+    }
 }
 
 /// The id of a command, and the key that it names.
 pub type KeyCommand = (u32, String);
 
-/// The store commands of one turn.
+/// Store commands that are performed together.
 #[derive(Default)]
 pub struct StoreCommands {
     pub puts: Vec<(u32, String, Vec<u8>)>,
@@ -65,8 +87,8 @@ pub async fn ping() -> Result<(), String> {
 
 async fn get_all(commands: Vec<KeyCommand>) -> Vec<Completion> {
     let mut found = BTreeMap::new();
-    if commands.len() > 1 && ping().await.is_ok() {
-        found.extend(blocking_store::get_many(LABEL, &keys_of(&commands)));
+    if commands.len() > 1 {
+        found.extend(block(|| blocking_store::get_many(LABEL, &keys_of(&commands))).await.into_iter().flatten());
     }
     let gets = commands.into_iter().map(|(id, key)| {
         let value = found.remove(&key);
@@ -81,7 +103,7 @@ async fn get_all(commands: Vec<KeyCommand>) -> Vec<Completion> {
 }
 
 async fn delete_all(commands: Vec<KeyCommand>) -> Vec<Completion> {
-    if commands.len() > 1 && ping().await.is_ok() && blocking_store::delete_many(LABEL, &keys_of(&commands)) {
+    if commands.len() > 1 && block(|| blocking_store::delete_many(LABEL, &keys_of(&commands))).await == Ok(true) {
         return commands.into_iter().map(|(id, _)| (id, Outcome::Done)).collect();
     }
     join_all(commands.into_iter().map(async |(id, key)| completion(id, delete(key).await))).await
@@ -108,9 +130,18 @@ async fn delete(key: String) -> Result<Outcome, String> {
 }
 
 async fn keys() -> Result<Outcome, String> {
-    // A synchronous call cannot time out, so do not make it while a remote store is unresponsive.
+    block(|| blocking_store::keys(LABEL)).await?.map(Outcome::Keys)
+}
+
+/// Makes a call that blocks the instance.
+async fn block<T>(blocking_call: impl FnOnce() -> T) -> Result<T, String> {
+    // The call cannot time out, so do not make it while a remote store is unresponsive.
     ping().await?;
-    blocking_store::keys(LABEL).map(Outcome::Keys)
+    // The event loop performs one batch at a time, so only a health check can be in a call.
+    while OPEN_CALLS.get() > 0 {
+        sleep_ms(1).await;
+    }
+    Ok(blocking_call())
 }
 
 async fn store() -> Result<Rc<Store>, String> {
@@ -122,6 +153,7 @@ async fn store() -> Result<Rc<Store>, String> {
 }
 
 async fn call<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
+    let _open = OpenCall::begin();
     let silent = || format!("the key-value store {LABEL} did not respond within {} s", RESPONSE_MS / 1_000);
     timeout_ms(RESPONSE_MS, request).await.ok_or_else(silent)?.map_err(describe_error)
 }

@@ -18,6 +18,8 @@ pub struct LoadedCheckpoint {
     until: Rank,
     /// The last dot of each newer writer.
     last_dots: Vec<Dot>,
+    /// Whether it has more than the writes of replicas that were cut off.
+    is_from_cluster: bool,
 }
 
 impl Node {
@@ -30,7 +32,15 @@ impl Node {
         let until = self.store.fold_state().progress.until;
         let newer = self.store.context().filter(|(writer, _)| writer.rank() >= until && !writer.is_for_folding());
         let last_dots = newer.map(|(writer, seen)| Dot { writer, seq: Seq(seen.max()) }).collect();
-        self.loading.checkpoint = Some(LoadedCheckpoint { until, last_dots });
+        let is_from_cluster = self.store.context().any(|(writer, _)| !writer.is_offline());
+        self.loading.checkpoint = Some(LoadedCheckpoint { until, last_dots, is_from_cluster });
+    }
+
+    /// Returns whether clients may take the state for the database. In an outage, a checkpoint is
+    /// as good as the state of a replica that was cut off when it saved.
+    pub fn can_serve(&self) -> bool {
+        let has_checkpoint = || self.loading.checkpoint.as_ref().is_some_and(|it| it.is_from_cluster);
+        self.repair.is_complete() || (self.outage.is_active() && has_checkpoint())
     }
 
     /// Returns whether the cluster has folded since the checkpoint, whose removals are unchecked.

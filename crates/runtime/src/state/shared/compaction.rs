@@ -6,7 +6,7 @@ use dayfly_common::storage::LoadedValues;
 use dayfly_common::storage::shared::StepStart;
 
 use crate::clock::steady;
-use crate::state::storage::{Job, SharedCheckpoints};
+use crate::state::saves::{Checkpoints, Job};
 
 /// The pause before each step, in which responses leave the instance and new requests are served.
 const STEP_PAUSE: Duration = Duration::from_millis(20);
@@ -33,7 +33,7 @@ pub struct CompactionProgress {
 }
 
 impl CompactionProgress {
-    pub fn note_loaded(&mut self, checkpoints: &SharedCheckpoints) {
+    pub fn note_loaded(&mut self, checkpoints: &Checkpoints) {
         self.is_overdue = checkpoints.is_overdue();
         self.request_check();
     }
@@ -43,7 +43,7 @@ impl CompactionProgress {
         self.schedule();
     }
 
-    pub fn request_step(&mut self, checkpoints: &SharedCheckpoints) {
+    pub fn request_step(&mut self, checkpoints: &Checkpoints) {
         if self.next_at.is_none() && checkpoints.wants_step() {
             self.schedule();
         }

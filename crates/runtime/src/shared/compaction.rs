@@ -9,8 +9,8 @@ use dayfly_common::storage::shared::{CompactionSource, ScannedParts, StepOutput,
 use crate::clock::{random, steady, wall_ms};
 use crate::replica::{folding, shared_store};
 use crate::runtime::HostRuntime;
-use crate::state::compaction::CompactionJobResult;
-use crate::state::storage::{HeldOutput, SharedCheckpoints, bundle_parts, poll_job};
+use crate::state::saves::{HeldOutput, SharedOutput, bundle_parts, poll_job};
+use crate::state::shared::compaction::CompactionJobResult;
 
 /// The wait for another instance's step, for each instance that may be waiting too, in
 /// milliseconds. Jitter adds up to as much again.
@@ -39,45 +39,45 @@ impl CompactionSource for ReplicaSource {
 
 impl HostRuntime {
     /// Starts or continues a step. Returns whether a part of it has finished.
-    pub(crate) fn advance_compaction(&mut self) -> bool {
-        let Some(checkpoints) = self.storage.checkpoints.clone().filter(|_| self.storage.is_shared) else {
-            return false;
-        };
-        let was_overdue = self.storage.compaction.is_overdue;
-        if self.storage.compaction.due().is_some_and(|at| at <= steady()) && self.is_serving() {
-            self.begin_compaction_step(&checkpoints);
+    pub(super) fn advance_compaction(&mut self) -> bool {
+        let was_overdue = self.storage.delays_first_requests();
+        let step_at = self.storage.shared().and_then(|store| store.compaction.due());
+        if step_at.is_some_and(|at| at <= steady()) && self.is_serving() {
+            self.begin_compaction_step();
         }
-        let result = poll_job(&mut self.storage.compaction.job);
-        self.send_store_commands();
-        let has_progressed = result.is_some() || was_overdue != self.storage.compaction.is_overdue;
-        if let Some(Err(reason)) = result.map(|result| self.continue_compaction_step(&checkpoints, result?)) {
+        let result = self.storage.shared().and_then(|store| poll_job(&mut store.compaction.job));
+        let has_progressed = result.is_some() || was_overdue != self.storage.delays_first_requests();
+        if let Some(Err(reason)) = result.map(|result| self.continue_compaction_step(result?)) {
             self.fail_compaction(&reason);
         }
-        if !self.storage.compaction.is_active() {
-            self.finish_saves(None);
+        if self.storage.shared().is_some_and(|store| !store.compaction.is_active()) {
+            self.finish_forced_saves(None);
         }
         has_progressed
     }
 
-    pub(crate) fn fail_compaction(&mut self, reason: &str) {
+    pub(super) fn fail_compaction(&mut self, reason: &str) {
         self.log("warn", format!("cannot compact the key-value store: {reason}"));
-        self.storage.compaction.abandon();
-        self.finish_saves(Some(reason));
+        self.storage.shared().into_iter().for_each(|store| store.compaction.abandon());
+        self.finish_forced_saves(Some(reason));
     }
 
-    fn finish_saves(&mut self, error: Option<&str>) {
-        take(&mut self.storage.compaction.saves).into_iter().for_each(|id| self.emit(HeldOutput::Saved(id), error));
+    fn finish_forced_saves(&mut self, error: Option<&str>) {
+        let Some(store) = self.storage.shared() else { return };
+        take(&mut store.compaction.saves).into_iter().for_each(|id| self.emit(HeldOutput::Saved(id), error));
     }
 
-    fn begin_compaction_step(&mut self, checkpoints: &SharedCheckpoints) {
-        if self.requests.bootstrap_deadline.is_some() && !self.storage.compaction.is_overdue {
-            self.storage.compaction.next_at = Some(steady() + FIRST_REQUESTS_PAUSE);
+    fn begin_compaction_step(&mut self) {
+        let Some(store) = self.storage.shared() else { return };
+        if self.requests.bootstrap_deadline.is_some() && !store.compaction.is_overdue {
+            store.compaction.next_at = Some(steady() + FIRST_REQUESTS_PAUSE);
             return;
         }
-        if take(&mut self.storage.compaction.wants_check) {
+        let checkpoints = Rc::clone(&store.saves.checkpoints);
+        if take(&mut store.compaction.wants_check) {
             checkpoints.check_outdated(self.state_bytes(), folding::retired);
         }
-        let (progress, checkpoints) = (&mut self.storage.compaction, Rc::clone(checkpoints));
+        let Some(progress) = self.storage.shared().map(|store| &mut store.compaction) else { return };
         (progress.next_at, progress.is_stepping) = (None, checkpoints.wants_step());
         progress.is_overdue &= progress.is_stepping;
         if progress.is_stepping {
@@ -86,37 +86,34 @@ impl HostRuntime {
         }
     }
 
-    fn continue_compaction_step(
-        &mut self,
-        checkpoints: &SharedCheckpoints,
-        result: CompactionJobResult,
-    ) -> Result<(), String> {
-        let progress = &mut self.storage.compaction;
+    fn continue_compaction_step(&mut self, result: CompactionJobResult) -> Result<(), String> {
+        let Some(store) = self.storage.shared() else { return Ok(()) };
+        let (progress, checkpoints) = (&mut store.compaction, Rc::clone(&store.saves.checkpoints));
         match result {
             CompactionJobResult::Started(StepStart::Locked(step)) => {
                 let mut source = ReplicaSource { state_bytes: self.state_bytes() };
-                self.emit_after_save(HeldOutput::Step(checkpoints.build_step(step, &mut source)?));
+                let output = checkpoints.build_step(step, &mut source)?;
+                self.emit_after_save(HeldOutput::Shared(SharedOutput::Step(output)));
             }
             CompactionJobResult::Started(StepStart::Behind) => {
-                let checkpoints = Rc::clone(checkpoints);
                 progress.job =
                     Some(Box::pin(async move { checkpoints.load_new().await.map(CompactionJobResult::Loaded) }));
             }
             CompactionJobResult::Started(StepStart::Busy) => {
                 progress.abandon();
-                let wait_ms = BUSY_MS * (2 + u64::from(self.storage.siblings.writing().count));
+                let wait_ms = BUSY_MS * (2 + u64::from(store.siblings.writing().count));
                 progress.next_at = Some(steady() + Duration::from_millis(wait_ms + random() % wait_ms));
             }
             CompactionJobResult::Started(StepStart::Idle) => progress.abandon(),
             CompactionJobResult::Loaded(loaded) => {
                 // Take the step at once, or another instance could finish a pass first, every time.
                 (progress.is_stepping, progress.next_at) = (false, Some(steady()));
-                self.merge_reread(checkpoints, loaded);
+                self.merge_reread(loaded);
             }
             CompactionJobResult::Committed => {
                 progress.is_stepping = false;
                 progress.is_overdue &= checkpoints.wants_step();
-                progress.request_step(checkpoints);
+                progress.request_step(&checkpoints);
             }
         }
         Ok(())
@@ -127,11 +124,10 @@ impl HostRuntime {
     }
 
     /// Stores a step's output, now that the store has every change that went into it.
-    pub(crate) fn commit_compaction_step(&mut self, output: StepOutput) {
-        let Some(checkpoints) = self.storage.checkpoints.clone().filter(|_| self.storage.compaction.is_stepping) else {
-            return;
-        };
+    pub(super) fn commit_compaction_step(&mut self, output: StepOutput) {
+        let Some(store) = self.storage.shared().filter(|store| store.compaction.is_stepping) else { return };
+        let checkpoints = Rc::clone(&store.saves.checkpoints);
         let committed = async move { checkpoints.commit_step(output).await.map(|()| CompactionJobResult::Committed) };
-        self.storage.compaction.job = Some(Box::pin(committed));
+        store.compaction.job = Some(Box::pin(committed));
     }
 }

@@ -7,8 +7,8 @@ use dayfly_common::storage::{DeltaStamp, ReceivedStamps};
 
 use crate::clock::steady;
 use crate::replica::types::Frame;
-use crate::state::storage::Job;
-use crate::state::turns::{WriteTurns, WritingSiblings};
+use crate::state::saves::Job;
+use crate::state::shared::turns::{WriteTurns, WritingSiblings};
 
 /// How long a sibling counts as writing after its latest frame. It outlasts an ordinary standby.
 const WRITING_FOR: Duration = Duration::from_secs(1);
@@ -60,8 +60,6 @@ pub struct Siblings {
     pub held_frames: VecDeque<HeldFrame>,
     /// The stamp of this instance's latest delta.
     pub last_stamp: Option<DeltaStamp>,
-    /// Whether a new instance has yet to look for deltas that were stored while it loaded.
-    pub is_catching_up: bool,
     pub turns: WriteTurns,
     /// The address from which this instance reaches the broker.
     pub local_address: String,

@@ -8,27 +8,21 @@ use std::time::Duration;
 
 use dayfly_common::http::HostError;
 use dayfly_common::http::wait::UNBUFFERED;
-use dayfly_common::http::wake::{self, STREAM_TYPE, WakeStatus};
-use dayfly_driver::Grant;
-use serde_json::{Value, json};
+use dayfly_common::http::wake::{self, STREAM_TYPE};
+use serde_json::json;
 
 use crate::clock::{millis, now, steady, wall_ms};
 use crate::message::{PlainResponse, pairs};
 use crate::replica::api::Request;
+use crate::routes::LINGER_PATH;
 use crate::runtime::HostRuntime;
 use crate::state::requests::RequestProgress;
 use crate::wit::Command;
 
-const LINGER_PATH: &str = "/v1/linger";
 const STREAM_SECONDS: RangeInclusive<f64> = 1.0..=3_600.0;
 const LINE_EVERY: Duration = Duration::from_secs(1);
 /// How far beyond the end of a stream the replica announces that it stays awake.
 const ANNOUNCED_MARGIN_MS: u64 = 5_000;
-
-/// Returns whether a path is that of a wake request.
-pub fn is_wake(path: &str) -> bool {
-    matches!(path, wake::PATH | LINGER_PATH)
-}
 
 /// Returns how long a stream lasts, and rejects a client that cannot read one.
 fn stream_period(request: &Request) -> Result<Duration, HostError> {
@@ -50,31 +44,17 @@ fn stream_period(request: &Request) -> Result<Duration, HostError> {
 }
 
 impl HostRuntime {
-    pub(crate) fn serve_wake(&mut self, id: u32, request: &Request) {
-        let period = if self.settings.is_on_demand() {
-            stream_period(request)
-        } else {
-            wake::period(&request.body, wake::SECONDS)
-        };
-        let period = match period {
+    pub(crate) fn serve_wake_stream(&mut self, id: u32, request: &Request) {
+        let period = match stream_period(request) {
             Ok(period) => period,
             Err(error) => return self.respond(id, error),
         };
         self.driver.keep_polling(period, now());
-        let mut until_ms = wall_ms() + millis(period);
-        if self.settings.is_on_demand() {
-            if self.driver.awake_until_ms() < Some(until_ms) {
-                self.driver.wake(Some(until_ms + ANNOUNCED_MARGIN_MS), now());
-            }
-            return self.open_wake_stream(id, steady() + period);
+        let until_ms = wall_ms() + millis(period);
+        if self.driver.awake_until_ms() < Some(until_ms) {
+            self.driver.wake(Some(until_ms + ANNOUNCED_MARGIN_MS), now());
         }
-        if self.driver.is_short() {
-            // The replica cannot run beyond the invocation's deadline.
-            until_ms = until_ms.min(self.driver.awake_until_ms().unwrap_or_default());
-            self.driver.grant(Grant { until_ms, quiet_ms: None }, now());
-        }
-        let status = self.wake_status(Some(until_ms), None);
-        self.respond(id, PlainResponse::json(200, &status).with([("dayfly-replica", &self.name)]));
+        self.open_wake_stream(id, steady() + period);
     }
 
     fn open_wake_stream(&mut self, id: u32, until: Duration) {
@@ -97,10 +77,5 @@ impl HostRuntime {
             Some(left) => self.requests.set_timer(id, Some(steady() + left.min(LINE_EVERY))),
             None => self.close_stream(id),
         }
-    }
-
-    fn wake_status(&mut self, awake_until: Option<u64>, filled_ms: Option<u64>) -> Value {
-        let (status, complete) = (self.status(), self.driver.is_complete());
-        WakeStatus { replica: &self.name, complete, awake_until, filled_ms, root: status["root"].as_str() }.to_json()
     }
 }
