@@ -134,6 +134,8 @@ impl LoopCommand {
 
 /// Maximum number of commands handled before the broker is polled again.
 const COMMANDS_PER_TURN: usize = 32;
+/// With this many clients waiting, their throughput matters more than the latency of one response.
+const FEW_CLIENTS: usize = 8;
 
 /// The reason for exiting the event loop. A broken connection is not one, since the loop
 /// reconnects.
@@ -508,7 +510,7 @@ impl EventLoop {
 
     async fn run_driver_tasks(&mut self) -> Result<(), LoopExit> {
         while let Some(task) = self.component.driver.next(self.component.clock.now()) {
-            let has_responded = self.component.run_actions();
+            self.run_actions().await;
             match task {
                 Task::Wake(until_ms) => {
                     let effects = self.component.instance.wake(until_ms)?;
@@ -535,12 +537,6 @@ impl EventLoop {
                 }
                 Task::Settle(receipts) => {
                     self.counters.settled(&receipts);
-                    if has_responded && self.component.driver.unanswered() == 0 {
-                        // Responses were just queued and no other client is waiting. Yield before
-                        // calling the component, so that HTTP I/O on the same thread can send them
-                        // first.
-                        tokio::task::yield_now().await;
-                    }
                     let receipts: Vec<Receipt> = receipts.into_iter().map(Receipt::from).collect();
                     let effects = self.component.instance.settle(&receipts)?;
                     self.component.take(effects);
@@ -610,11 +606,19 @@ impl EventLoop {
                 }
             }
         }
-        self.component.run_actions();
+        self.run_actions().await;
         if !self.component.driver.is_reading_log() {
             self.replay.stop();
         }
         Ok(())
+    }
+
+    /// Performs the driver's actions. HTTP I/O on the same thread may then send their responses, so
+    /// that those clients need not wait for the next call of the component.
+    async fn run_actions(&mut self) {
+        if self.component.run_actions() && self.component.driver.unanswered() < FEW_CLIENTS {
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Notifies the callers whose wake, suspend or leave command has completed.
