@@ -4,6 +4,7 @@
 use crate::copy::{EncodedCopy, LogCopy, SnapshotKind};
 use crate::format;
 use crate::head::{Head, LogLimits, Snapshot};
+use crate::home::StoreKind;
 
 /// The delay between uploads stops doubling at this many.
 const DOUBLINGS_MAX: usize = 16;
@@ -81,7 +82,7 @@ impl SnapshotAttempts {
     }
 
     /// Returns what to do if no upload has finished.
-    pub fn next_step(&self, head: &Head, limits: LogLimits) -> SnapshotStep {
+    pub fn next_step(&self, head: &Head, limits: LogLimits, store: StoreKind) -> SnapshotStep {
         match &self.copy {
             Some(LogCopy { next: Some(cursor), .. }) => SnapshotStep::CopySlice(Some(cursor.clone())),
             _ if !self.is_retry_due(head) => SnapshotStep::Wait,
@@ -89,7 +90,9 @@ impl SnapshotAttempts {
             None if !head.has_outgrown_snapshot(self.copied_until.max(head.snapshot_end()), limits) => {
                 SnapshotStep::Wait
             }
-            None if self.uploads.len() < WHOLE_UPLOADS_MAX => SnapshotStep::Upload(SnapshotKind::Whole),
+            None if self.uploads.len() < WHOLE_UPLOADS_MAX && !limits.prefers_copy(head, store) => {
+                SnapshotStep::Upload(SnapshotKind::Whole)
+            }
             None => SnapshotStep::CopySlice(None),
         }
     }
@@ -122,7 +125,7 @@ mod tests {
         let (mut object, mut steps) = (Vec::new(), Vec::new());
         for head in (3..=7).map(head_with) {
             let mut attempts = SnapshotAttempts::decode(&object, &head);
-            steps.push(attempts.next_step(&head, LogLimits::default()));
+            steps.push(attempts.next_step(&head, LogLimits::default(), StoreKind::Bucket));
             if steps.last() == Some(&Upload(Whole)) {
                 attempts.add(Snapshot { generation: 0, end: head.end(), chain: 0, random: 0, bytes: 1 }, &head, true);
                 object = attempts.encode();
@@ -135,7 +138,8 @@ mod tests {
     fn copy_is_continued_only_on_the_log_that_has_its_slices() {
         let copy = LogCopy { end: 5, next: Some("c".to_owned()), ..LogCopy::begin(&head_with(3)) };
         let object = SnapshotAttempts { copy: Some(copy), ..SnapshotAttempts::default() }.encode();
-        let step = |head| SnapshotAttempts::decode(&object, &head).next_step(&head, LogLimits::default());
+        let step =
+            |head| SnapshotAttempts::decode(&object, &head).next_step(&head, LogLimits::default(), StoreKind::Bucket);
         assert_eq!(step(head_with(5)), CopySlice(Some("c".to_owned())));
         assert_eq!(step(head_with(4)), Upload(Whole));
         let mut other = head_with(5);

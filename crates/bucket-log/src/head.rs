@@ -1,6 +1,7 @@
 //! The head of the log, and the rules for adopting and deleting the objects that it names.
 
 use crate::format::{self, CORRUPT};
+use crate::home::StoreKind;
 
 /// The head of a small database moves its older frames to a segment at this many, because each
 /// reader downloads the whole head after each commit.
@@ -39,15 +40,21 @@ impl LogLimits {
         self.head_bytes * 8
     }
 
+    /// Returns whether the next snapshot is a copy, because a home has no memory for a large one.
+    pub(crate) fn prefers_copy(self, head: &Head, store: StoreKind) -> bool {
+        let segment_bytes: u64 = head.segments.iter().map(|it| it.bytes).sum();
+        store.is_home() && head.snapshot_bytes() + segment_bytes > 4 * self.full_bytes()
+    }
+
     /// Returns whether the writer that grew the head's frames like this must write a segment. If it
     /// fails, a later writer takes its turn.
-    pub(crate) fn is_segment_due(self, before: &Head, after: &Head) -> bool {
+    pub(crate) fn is_segment_due(self, before: &Head, after: &Head, store: StoreKind) -> bool {
         let (bytes, count) = (after.frame_bytes(), after.frames.len());
         let is_large =
             bytes >= self.head_bytes && before.frame_bytes() / self.kept_bytes() != bytes / self.kept_bytes();
         let is_long = count >= HEAD_FRAMES && before.frames.len() / (HEAD_FRAMES / 4) != count / (HEAD_FRAMES / 4);
         // Small segments would make a large database write snapshots too often.
-        is_large || (is_long && bytes >= after.snapshot_bytes() / self.segments as u64)
+        is_large || (is_long && !store.has_distant_writers() && bytes >= after.snapshot_bytes() / self.segments as u64)
     }
 }
 

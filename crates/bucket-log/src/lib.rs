@@ -10,6 +10,7 @@ mod contention;
 mod copy;
 mod format;
 mod head;
+mod home;
 mod inspection;
 mod link;
 mod log;
@@ -19,6 +20,7 @@ mod s3;
 
 pub use copy::{Slice, SliceRequest, SnapshotKind};
 pub use head::{Head, LogLimits};
+pub use home::StoreKind;
 pub use inspection::{check_commits, check_conditions, inspect};
 pub use link::{BucketLink, LinkTask};
 pub use log::{BucketLog, LogBatch, LogEnd, LogEvent, LogFailure, LogIdentity};

@@ -19,6 +19,7 @@ use crate::conditions::EtagForm;
 use crate::contention::Contention;
 use crate::copy::{SliceRequest, SnapshotKind};
 use crate::head::{Head, LogLimits, count_within};
+use crate::home::StoreKind;
 use crate::object::{HEAD_KEY, ObjectRequest};
 use crate::opening::Opening;
 
@@ -128,6 +129,8 @@ struct QueuedFrame {
 /// The state machine that reads, appends to and compacts the log.
 #[derive(Debug)]
 pub struct BucketLog {
+    /// The kind of store. Set it before the first read.
+    pub store: StoreKind,
     limits: LogLimits,
     rng: Rng,
     opening: Opening,
@@ -168,6 +171,7 @@ impl BucketLog {
     /// Creates a log that has read nothing. With an `identity`, it accepts only that database.
     pub fn new(limits: LogLimits, identity: Option<LogIdentity>, seed: u64) -> Self {
         Self {
+            store: StoreKind::default(),
             limits,
             rng: Rng::new(seed),
             opening: Opening::default(),
@@ -265,8 +269,8 @@ impl BucketLog {
     /// Begins again at the snapshot, because the replica has discarded its state.
     pub fn reset(&mut self) {
         let fresh = Self::new(self.limits, self.identity, self.rng.next_u64());
-        let Self { last_id, has_stopped, access, .. } = std::mem::replace(self, fresh);
-        (self.last_id, self.has_stopped, self.access) = (last_id, has_stopped, access);
+        let Self { store, last_id, has_stopped, access, .. } = std::mem::replace(self, fresh);
+        (self.store, self.last_id, self.has_stopped, self.access) = (store, last_id, has_stopped, access);
     }
 
     /// Returns the next event, or `None` until a reply arrives or [`Self::due`].

@@ -62,6 +62,8 @@ pub enum ObjectOutcome {
     Missing,
     /// The precondition does not hold.
     Mismatch,
+    /// The same at a home, which returns the current head with its ETag, and lets this writer go next.
+    Overtaken(String, Vec<u8>),
     /// The store did nothing, because of a concurrent request.
     Busy,
     /// The store did nothing, because of a rate limit.

@@ -9,6 +9,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc2822;
 
+use crate::format;
 use crate::object::{Condition, ObjectOutcome, ObjectReply, ObjectRequest};
 
 const IN_QUERIES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -134,6 +135,9 @@ impl From<S3Response<'_>> for ObjectReply {
             (200..300, "") => ObjectOutcome::Done(etag.unwrap_or_default().to_owned(), body),
             (304, _) => ObjectOutcome::Unchanged,
             (404, "NoSuchKey") => ObjectOutcome::Missing,
+            (412, _) if body.starts_with(format::NAME) => {
+                ObjectOutcome::Overtaken(etag.unwrap_or_default().to_owned(), body)
+            }
             (412, _) => ObjectOutcome::Mismatch,
             (409, _) => ObjectOutcome::Busy,
             (429, _) | (_, "SlowDown") => ObjectOutcome::Throttled(describe(status, xml)),

@@ -59,7 +59,7 @@ pub(crate) fn counted(request: ObjectRequest, send: impl FnOnce(ObjectRequest) -
         DENIED.fetch_add(1, Ordering::Relaxed);
     }
     let failure = match reply.outcome {
-        ObjectOutcome::Mismatch | ObjectOutcome::Busy if is_commit => &CONFLICTS,
+        ObjectOutcome::Mismatch | ObjectOutcome::Overtaken(..) | ObjectOutcome::Busy if is_commit => &CONFLICTS,
         ObjectOutcome::Throttled(_) => &THROTTLED,
         ObjectOutcome::Failed(_) | ObjectOutcome::Rejected(_) => &ERRORS,
         _ => return reply,

@@ -61,7 +61,8 @@ pub struct SimBucket {
 
 impl SimCluster<'_> {
     pub(super) fn start_bucket_host(&mut self, id: SimNodeId, plan: BucketPlan) -> Result<()> {
-        let log = BucketLog::new(plan.limits, None, self.rng.number());
+        let mut log = BucketLog::new(plan.limits, None, self.rng.number());
+        (log.store, self.bucket.store.is_home) = (plan.store, plan.store.is_home());
         self.bucket.hosts.insert(
             id,
             SimBucketHost {

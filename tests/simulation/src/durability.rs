@@ -11,5 +11,5 @@ mod run;
 mod situation;
 
 pub use history::Invariant;
-pub use run::{DurabilityReport, run_bucket_seeds, run_seeds, run_seeds_with_long_ttls};
+pub use run::{DurabilityReport, run_bucket_seeds, run_home_seeds, run_seeds, run_seeds_with_long_ttls};
 pub use situation::DurabilitySituation;

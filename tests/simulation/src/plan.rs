@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use dayfly_bucket_log::LogLimits;
+use dayfly_bucket_log::{LogLimits, StoreKind};
 use dayfly_core::config::Config;
 
 use crate::rng::SimRng;
@@ -103,6 +103,8 @@ pub struct BucketPlan {
     pub poll_ms: Option<u64>,
     /// Whether no upload of the whole state ever finishes.
     pub loses_snapshots: bool,
+    /// What the hosts take the store for. A home returns its head to a writer that has lost.
+    pub store: StoreKind,
 }
 
 impl SimPlan {
@@ -214,8 +216,13 @@ impl SimPlan {
         (self.failure, self.lateness, self.late_ms) = (pick(&[0, 30, 100]), pick(&[0, 50]), 400);
         self.latency_ms = 1..pick(&[4, 30]);
         let poll_ms = Some(1_000.max(self.awake_ms / 30));
-        self.bucket = Some(BucketPlan { limits, poll_ms, loses_snapshots: false });
+        self.bucket = Some(BucketPlan { limits, poll_ms, loses_snapshots: false, store: StoreKind::Bucket });
         (self.loss, self.config.log_bytes) = (0, 0);
+    }
+
+    /// Makes the bucket a home, whose hosts get turns, and write and load snapshots in pieces.
+    pub fn use_home(&mut self) {
+        self.bucket.iter_mut().for_each(|bucket| bucket.store = StoreKind::SharedHome);
     }
 
     /// In a third of the runs, lets no upload of the whole state to the bucket finish.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use dayfly_bucket_log::{HEAD_KEY, LogLimits};
+use dayfly_bucket_log::{HEAD_KEY, LogLimits, StoreKind};
 use dayfly_core::effect::FrameId;
 use dayfly_core::http::Request;
 use dayfly_simulation::client::get_request;
@@ -24,6 +24,14 @@ fn all_features_match_the_model() {
     report.save_histories(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("bucket")).unwrap();
     println!("{report}");
     assert!(report.violations.is_empty(), "broken rules: {:?}", report.violations.keys());
+}
+
+#[test]
+fn home_matches_the_model_and_loses_no_acknowledged_write() {
+    let report = features::run_home_seeds(seeds(SEEDS));
+    assert!(report.violations.is_empty(), "{report}");
+    let report = durability::run_home_seeds(seeds(SEEDS));
+    assert!(report.violations.is_empty(), "{report}");
 }
 
 /// In these seeds, a probe is sent while the reply to an outdated read is in transit.
@@ -77,7 +85,7 @@ struct Rig(SimCluster<'static>);
 
 impl Rig {
     fn new(limits: LogLimits) -> Self {
-        let bucket = Some(BucketPlan { limits, poll_ms: None, loses_snapshots: false });
+        let bucket = Some(BucketPlan { limits, poll_ms: None, loses_snapshots: false, store: StoreKind::Bucket });
         let mut cluster = crate::cluster(SimPlan { folds: true, bucket, ..SimPlan::fault_free() });
         cluster.confirmed = Some(BTreeMap::new());
         Self(cluster)
@@ -282,6 +290,33 @@ fn requested_snapshot_replaces_the_whole_log() -> Result<()> {
     assert_eq!(kinds, ["attempts", "check", "database", "head", "snapshot"]);
     rig.refresh(reader)?;
     assert_eq!(rig.get(reader, COUNTER)["value"], 30);
+    Ok(())
+}
+
+#[test]
+fn home_stores_no_large_object_and_a_requested_copy_replaces_its_log() -> Result<()> {
+    const KEYS: usize = 200;
+    let mut rig = Rig::new(LogLimits { head_bytes: 1_000, segments: 64 });
+    rig.0.plan.use_home();
+    let (writer, other) = (rig.start()?, rig.start()?);
+    let path = |n: usize| format!("/v1/data/lwwregister/k{}", n % KEYS);
+    for n in 0..3 * KEYS {
+        rig.write(writer, &path(n), json!({"set": format!("{n:0400}")}))?;
+        assert!(rig.objects().values().all(|object| object.len() < 40_000), "the state has 80,000 bytes");
+    }
+    rig.write(writer, "/v1/data/lwwregister/card", json!({"set": "secret"}))?;
+    rig.write(writer, "/v1/data/lwwregister/card", json!({"set": "erased"}))?;
+    let has_secret = |rig: &mut Rig| rig.objects().values().any(|it| it.windows(6).any(|part| part == b"secret"));
+    assert!(has_secret(&mut rig));
+    let request = rig.send(writer, "/v1/snapshot", &Value::Null)?;
+    rig.increment(other, 20)?;
+    rig.0.run_for(5_000)?;
+    assert!(rig.is_confirmed(writer, request) && !has_secret(&mut rig));
+    let reader = rig.start()?;
+    assert_eq!(rig.get(reader, COUNTER)["value"], 20);
+    for n in 2 * KEYS..3 * KEYS {
+        assert_eq!(rig.get(reader, &path(n))["value"], format!("{n:0400}"));
+    }
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 //! the login without its renewal must not collect it.
 
 use anyhow::Result;
-use dayfly_bucket_log::LogLimits;
+use dayfly_bucket_log::{LogLimits, StoreKind};
 use dayfly_core::cell::DataType;
 use dayfly_core::effect::Route;
 use dayfly_core::http::Request;
@@ -153,8 +153,10 @@ fn snapshot_that_lacks_a_piece_keeps_the_login_until_a_comparison() -> Result<()
 #[test]
 fn cold_starts_from_a_bucket_keep_the_login_and_then_collect_it() -> Result<()> {
     let limits = LogLimits { head_bytes: 4 << 10, ..LogLimits::default() };
-    let mut cluster =
-        cluster(SimPlan { bucket: Some(BucketPlan { limits, poll_ms: None, loses_snapshots: false }), ..plan() });
+    let mut cluster = cluster(SimPlan {
+        bucket: Some(BucketPlan { limits, poll_ms: None, loses_snapshots: false, store: StoreKind::Bucket }),
+        ..plan()
+    });
     for number in 0..40 {
         let node = join(&mut cluster, &format!("function-{number}"), false);
         cluster.run_for(1_000)?;

@@ -12,6 +12,7 @@ use crate::attempts::{SnapshotAttempts, SnapshotStep};
 use crate::copy::{LogCopy, Slice, SliceRequest, SnapshotKind};
 use crate::format;
 use crate::head::{Head, LogLimits, Segment, Snapshot};
+use crate::home::StoreKind;
 use crate::object::{ATTEMPTS_KEY, Condition, ObjectOutcome, ObjectRequest};
 
 /// How long a write's confirm waits for the compaction that it has made due. Some platforms stop
@@ -65,6 +66,8 @@ pub(super) struct Compaction {
     holds_until: Duration,
     /// The earlier uploads of the snapshot that is due.
     attempts: SnapshotAttempts,
+    /// The objects that stay until the next snapshot, since a distant writer may be fetching them.
+    spared: Vec<String>,
 }
 
 impl Compaction {
@@ -81,9 +84,10 @@ impl Compaction {
         (!self.is_idle()).then_some(self.holds_until)
     }
 
-    pub fn ask_for_segment(&mut self, now: Duration) {
+    pub fn ask_for_segment(&mut self, now: Duration, store: StoreKind) {
         if self.is_idle() {
-            (self.step, self.holds_until) = (CompactionStep::SegmentDue, now + HOLD_MAX);
+            let hold = if store.is_local() { Duration::ZERO } else { HOLD_MAX };
+            (self.step, self.holds_until) = (CompactionStep::SegmentDue, now + hold);
         }
     }
 
@@ -120,7 +124,9 @@ impl BucketLog {
         let body = format::encode(parts);
         let snapshot = Snapshot { random: self.rng.next_u64(), bytes: base.bytes + body.len() as u64, ..base };
         self.compaction.unstored = self.queue.len();
-        if self.compaction.served.is_empty() {
+        let spares = self.store.has_distant_writers() && self.compaction.served.is_empty();
+        self.compaction.spared = head.keys().filter(|_| spares).collect();
+        if self.compaction.served.is_empty() || completes_copy {
             self.compaction.attempts.add(snapshot, head, self.queue.is_empty());
             self.send(Purpose::Record, self.attempts_request());
         }
@@ -145,11 +151,17 @@ impl BucketLog {
         let Some((head, _)) = &self.head else { return };
         match &mut self.compaction.step {
             CompactionStep::Idle | CompactionStep::Copying if needs_room => self.upload_segment(),
-            CompactionStep::Idle if !self.compaction.requested.is_empty() => self.ask_for_state(),
+            CompactionStep::Idle if !self.compaction.requested.is_empty() => self.begin_requested_snapshot(),
             CompactionStep::SegmentDue => self.upload_segment(),
             CompactionStep::Copying if self.compaction.unstored == 0 => self.record_copy(),
             CompactionStep::Uploaded(object) if head.has_passed(&object.key()) => {
                 match (*object, head.names(&object.key())) {
+                    (NewObject::Segment(_), is_adopted)
+                        if !self.compaction.served.is_empty()
+                            && (is_adopted || self.compaction.attempts.copy.is_some()) =>
+                    {
+                        self.continue_requested_copy();
+                    }
                     (NewObject::Segment(_), true) if head.is_snapshot_due(self.limits) => {
                         self.compaction.step = CompactionStep::ReadingAttempts;
                         self.send(Purpose::Compact, ObjectRequest::get(ATTEMPTS_KEY));
@@ -182,9 +194,38 @@ impl BucketLog {
         }
     }
 
+    fn begin_requested_snapshot(&mut self) {
+        let Some((head, _)) = self.head.as_ref().filter(|(head, _)| self.limits.prefers_copy(head, self.store)) else {
+            return self.ask_for_state();
+        };
+        self.compaction.served = std::mem::take(&mut self.compaction.requested);
+        self.compaction.attempts = SnapshotAttempts::default();
+        // A copy replaces only whole segments, so all frames so far must be in those.
+        match head.frames.len() {
+            0 => self.continue_requested_copy(),
+            count => self.upload_frames(count),
+        }
+    }
+
+    /// Unlike a copy that is due, this one must not take over the slices of an earlier attempt.
+    fn continue_requested_copy(&mut self) {
+        match &self.compaction.attempts.copy {
+            Some(copy) if copy.next.is_none() || self.compaction.unstored > 0 => {
+                self.compaction.step = CompactionStep::Copying;
+            }
+            copy => self.ask_for_slice(copy.as_ref().and_then(|copy| copy.next.clone())),
+        }
+    }
+
     fn upload_segment(&mut self) {
         let Some((head, _)) = &self.head else { return };
-        let frames = head.older_frames(self.limits);
+        self.upload_frames(head.older_frames(self.limits).len());
+    }
+
+    /// Uploads the head's oldest frames as a segment.
+    fn upload_frames(&mut self, count: usize) {
+        let Some((head, _)) = &self.head else { return };
+        let frames = &head.frames[..count];
         let (body, random) = (format::encode(frames), self.rng.next_u64());
         let (first, end, bytes) = (head.first, head.first + frames.len() as u64, body.len() as u64);
         self.upload(NewObject::Segment(Segment { first, end, random, bytes }), body);
@@ -211,15 +252,17 @@ impl BucketLog {
         }
         // A requested snapshot goes first.
         let head = self.head.as_ref().filter(|_| self.compaction.requested.is_empty());
-        match head.map_or(SnapshotStep::Wait, |(head, _)| attempts.next_step(head, self.limits)) {
+        match head.map_or(SnapshotStep::Wait, |(head, _)| attempts.next_step(head, self.limits, self.store)) {
             SnapshotStep::Wait => self.end_compaction(BrokerOutcome::Confirmed),
             SnapshotStep::Upload(SnapshotKind::Whole) => self.ask_for_state(),
-            SnapshotStep::CopySlice(cursor) => {
-                self.compaction.step = CompactionStep::AwaitingState;
-                self.events.push_back(LogEvent::Copy(SliceRequest { cursor, max_bytes: self.limits.slice_bytes() }));
-            }
+            SnapshotStep::CopySlice(cursor) => self.ask_for_slice(cursor),
             SnapshotStep::Upload(SnapshotKind::Removals) => self.ask_for_removals(),
         }
+    }
+
+    fn ask_for_slice(&mut self, cursor: Option<String>) {
+        self.compaction.step = CompactionStep::AwaitingState;
+        self.events.push_back(LogEvent::Copy(SliceRequest { cursor, max_bytes: self.limits.slice_bytes() }));
     }
 
     /// Records a slice that the log now has.
@@ -238,9 +281,11 @@ impl BucketLog {
     fn continue_copy(&mut self) {
         if self.head.as_ref().is_some_and(|(head, _)| !head.frames.is_empty()) {
             self.upload_segment();
-        } else {
+        } else if self.compaction.served.is_empty() {
             // The writer of the segment continues the copy.
             self.end_compaction(BrokerOutcome::Confirmed);
+        } else {
+            self.continue_requested_copy();
         }
     }
 
@@ -285,8 +330,8 @@ impl BucketLog {
                 }
             }
             (CompactionStep::Cleaning(garbage), ObjectOutcome::Listed(keys)) => {
-                garbage
-                    .extend(keys.into_iter().filter(|key| self.head.as_ref().is_some_and(|it| it.0.is_garbage(key))));
+                let is_garbage = |key: &String| self.head.as_ref().is_some_and(|(head, _)| head.is_garbage(key));
+                garbage.extend(keys.into_iter().filter(|key| is_garbage(key) && !self.compaction.spared.contains(key)));
             }
             // The cleanup after the next snapshot finds the remaining objects.
             (_, outcome) => self.warn("cannot delete old segments and snapshots", &outcome),

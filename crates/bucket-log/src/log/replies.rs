@@ -6,7 +6,8 @@ use dayfly_driver::Now;
 
 use super::{BucketLog, Exchange, LogBatch, LogEvent, LogFailure, LogIdentity, Purpose};
 use crate::head::Head;
-use crate::object::ObjectOutcome::{Busy, Done, Failed, Mismatch, Missing, Rejected, Throttled, Unchanged};
+use crate::home::StoreKind;
+use crate::object::ObjectOutcome::{Busy, Done, Failed, Mismatch, Missing, Overtaken, Rejected, Throttled, Unchanged};
 use crate::object::{ObjectOutcome, ObjectReply};
 use crate::opening::HEAD_MISSING;
 
@@ -49,8 +50,14 @@ impl BucketLog {
                 self.contention.note_throttled(reason, retry_after, now, &mut self.rng);
             }
             (_, Rejected(reason)) if is_conditional && self.is_rejection_final() => self.reject_writes(reason, now),
-            (Purpose::Write(..), outcome @ (Mismatch | Missing | Busy)) => {
-                self.is_replaced = outcome == Mismatch;
+            (Purpose::Write(exchange, ..), Overtaken(etag, head)) if self.is_new_etag(&etag) => {
+                if self.store == StoreKind::Bucket {
+                    self.store = StoreKind::DiscoveredHome;
+                }
+                self.catch_up_to(&head, etag, Exchange { date_ms, ..exchange }, now)?;
+            }
+            (Purpose::Write(..), outcome @ (Mismatch | Overtaken(..) | Missing | Busy)) => {
+                self.is_replaced = matches!(outcome, Mismatch | Overtaken(..));
                 self.contention.note_conflict(now, &mut self.rng);
             }
             (Purpose::Write(_, head, _), outcome @ Failed(_)) => {
@@ -77,6 +84,10 @@ impl BucketLog {
             (Purpose::Write(..), outcome) => self.retry(outcome, retry_after, now),
         }
         Ok(())
+    }
+
+    fn is_new_etag(&self, etag: &str) -> bool {
+        !etag.is_empty() && self.head.as_ref().is_none_or(|(_, known)| known != etag)
     }
 
     /// Returns whether to believe a rejected PUT. If writes would be discarded, it must first recur
@@ -116,12 +127,16 @@ impl BucketLog {
     }
 
     fn finish_commit(&mut self, exchange: Exchange, head: Head, etag: String, now: Duration) {
-        if self.head.as_ref().is_some_and(|(before, _)| self.limits.is_segment_due(before, &head)) {
-            self.compaction.ask_for_segment(now);
+        if self.head.as_ref().is_some_and(|(before, _)| self.limits.is_segment_due(before, &head, self.store)) {
+            self.compaction.ask_for_segment(now, self.store);
         }
         self.set_head(head, etag);
         (self.failures, self.access.is_form_proven) = (0, true);
-        self.contention.note_commit(now, &mut self.rng);
+        if self.store.is_home() {
+            self.contention.give_up();
+        } else {
+            self.contention.note_commit(now, &mut self.rng);
+        }
         self.finish_exchange(exchange, LogBatch::default());
     }
 

@@ -13,6 +13,8 @@ pub struct ModelStore {
     pub objects: BTreeMap<String, Vec<u8>>,
     /// Whether a PUT succeeds whatever its condition, as on Garage.
     pub ignores_conditions: bool,
+    /// Whether a PUT of the head whose condition fails returns the head.
+    pub is_home: bool,
     /// The number of GETs.
     pub gets: u64,
     /// The number of PUTs.
@@ -65,7 +67,14 @@ impl ModelStore {
             _ if self.ignores_conditions => {}
             (Condition::Absent, Some(_)) => return Ok(ObjectOutcome::Mismatch),
             (Condition::Matches(_), None) => return Ok(ObjectOutcome::Missing),
-            (Condition::Matches(expected), Some(old)) if expected != etag(old) => return Ok(ObjectOutcome::Mismatch),
+            (Condition::Matches(expected), Some(old)) if expected != etag(old) => {
+                let grants_turn = self.is_home && key == HEAD_KEY;
+                return Ok(if grants_turn {
+                    ObjectOutcome::Overtaken(etag(old), old.clone())
+                } else {
+                    ObjectOutcome::Mismatch
+                });
+            }
             _ => {}
         }
         if key == HEAD_KEY {

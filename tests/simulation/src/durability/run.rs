@@ -74,6 +74,16 @@ pub fn run_bucket_seeds(seeds: Range<u64>) -> DurabilityReport {
     }))
 }
 
+/// Like [`run_bucket_seeds`], with a home as the bucket.
+pub fn run_home_seeds(seeds: Range<u64>) -> DurabilityReport {
+    merged(in_parallel(seeds, |seed| {
+        let mut run = Run::new(seed, &CoreFactory);
+        run.cluster.plan.use_bucket(&mut run.rng);
+        run.cluster.plan.use_home();
+        run.finish()
+    }))
+}
+
 /// Like [`run_seeds`], with TTLs that outlast long outages and folding.
 pub fn run_seeds_with_long_ttls(seeds: Range<u64>) -> DurabilityReport {
     merged(in_parallel(seeds, |seed| {

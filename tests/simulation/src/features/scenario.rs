@@ -93,7 +93,15 @@ pub fn run_bucket_seeds(seeds: Range<u64>) -> FeatureReport {
 
 /// Like [`run_bucket_seeds`], but in some runs the state must be copied in slices.
 pub fn run_copying_seeds(seeds: Range<u64>) -> FeatureReport {
-    run_all(seeds, Variant { earlier: None, renewed_keys: RENEWED_KEYS, has_bucket: true, may_lose_snapshots: true })
+    run_all(
+        seeds,
+        Variant { renewed_keys: RENEWED_KEYS, has_bucket: true, may_lose_snapshots: true, ..Variant::default() },
+    )
+}
+
+/// Like [`run_bucket_seeds`], with a home as the bucket.
+pub fn run_home_seeds(seeds: Range<u64>) -> FeatureReport {
+    run_all(seeds, Variant { renewed_keys: RENEWED_KEYS, has_bucket: true, is_home: true, ..Variant::default() })
 }
 
 /// What a seed does not decide about its run.
@@ -103,6 +111,7 @@ struct Variant<'m> {
     renewed_keys: usize,
     has_bucket: bool,
     may_lose_snapshots: bool,
+    is_home: bool,
 }
 
 fn run_all(seeds: Range<u64>, variant: Variant<'_>) -> FeatureReport {
@@ -178,11 +187,14 @@ fn draw_plan(rng: &mut SimRng) -> SimPlan {
 }
 
 impl<'m> FeatureScenario<'m> {
-    fn new(seed: u64, Variant { earlier, renewed_keys, has_bucket, may_lose_snapshots }: Variant<'m>) -> Self {
+    fn new(seed: u64, Variant { earlier, renewed_keys, has_bucket, may_lose_snapshots, is_home }: Variant<'m>) -> Self {
         let mut rng = SimRng::new(seed, "features");
         let mut plan = draw_plan(&mut rng);
         if has_bucket {
             plan.use_bucket(&mut rng);
+        }
+        if is_home {
+            plan.use_home();
         }
         if may_lose_snapshots {
             plan.may_lose_snapshots(&mut rng);
