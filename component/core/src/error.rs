@@ -120,8 +120,8 @@ pub enum RequestError {
     #[error("{0}")]
     BrokenView(String),
     #[error(
-        "the views need more memory than the store limit, or a `product` step has more than 1000000 pairs; filter \
-        earlier in the query, or raise store-mib"
+        "the views need more memory than store-mib, or a `product` step has more than 1000000 pairs; filter \
+        earlier in the query"
     )]
     ViewTooLarge,
     #[error("this idempotency-key was used for a different request; use a new key for each request")]
@@ -189,15 +189,12 @@ pub enum RequestError {
     NotGrouped,
     #[error("too many writes are waiting for the broker, or the broker log is waiting for a snapshot; try again later")]
     Busy,
-    #[error(
-        "the store is too full for cache entries, which must leave room for other data; delete some, or raise \
-        store-mib"
-    )]
+    #[error("the store is too full for cache entries, which must leave room within store-mib; delete some")]
     AboveStoreShare,
-    #[error("the store is full; delete keys or raise store-mib. `usage` in /v1/status shows what fills it")]
+    #[error("the store is full, at its limit store-mib; delete keys. `usage` in /v1/status shows what fills it")]
     StoreFull,
     #[error(
-        "the budget for idempotency keys is used up, but writes without a key still work; raise idempotency-mib, or \
+        "the budget for idempotency keys, idempotency-mib, is used up, but writes without a key still work; \
         lower idempotency-seconds so that new keys expire sooner"
     )]
     KeysFull,

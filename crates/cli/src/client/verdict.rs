@@ -43,11 +43,11 @@ fn problems(status: &Value) -> Vec<String> {
         all.push(format!("it cannot save its data: {}", text(&status["unstored"])));
     }
     if let Some(percent @ NEARLY_FULL_PERCENT..) = store_percent(usage) {
-        all.push(format!("the store is {percent} % full: see `dayfly usage`, or raise store-mib"));
+        all.push(format!("the store is {percent} % full, relative to store-mib: see `dayfly usage`"));
     }
     let keys_percent = (100 * number(&usage["caller_keys"])).checked_div(number(&usage["caller_keys_limit"]));
     if let Some(percent @ NEARLY_FULL_PERCENT..) = keys_percent {
-        all.push(format!("idempotency keys fill {percent} % of their budget: raise idempotency-mib"));
+        all.push(format!("idempotency keys fill {percent} % of their budget, idempotency-mib"));
     }
     if let count @ UNCONFIRMED_MAX.. = number(&status["unsettled"]) {
         all.push(format!("{} wait for the broker: run `dayfly doctor`", counted(count, "write")));
