@@ -194,7 +194,8 @@ export class Retries {
     const { url, after, call } = attempt;
     // A local client may read everything, so it probes the watched path, which is cheaper.
     const probed = await probe(this.#getter(), url, after, Infinity, this.#cluster.local && call.path);
-    if (!probed.retry) return this.#cluster.exchanges.send(Object.assign(attempt, this.#prepare()));
+    if (!probed.retry && !probed.headers?.has("dayfly-final"))
+      return this.#cluster.exchanges.send(Object.assign(attempt, this.#prepare()));
     attempt.hasWaited = false;
     return probed;
   }
@@ -275,6 +276,10 @@ export class Retries {
     const { headers, inDoubt, isResumed } = this.#call;
     // A watch reconnects just as its token expires, when the callback may still return the old one.
     const mayRenew = isResumed && this.#error.status === 401 && typeof this.#cluster.options.token === "function";
+    if (attempt.after && result.error.code === "not_yet" && result.headers?.has("dayfly-final")) {
+      this.#cluster.session._discard([attempt.after]);
+      throw new DayflyError("session_lost", LOST, { status: 503 });
+    }
     if (!result.retry && !mayRenew) return false;
     const mayWaive = await this.#examineSession(attempt, result);
     // A proxy may buffer a stream's headers until the first event. Without `last-event-id`, the

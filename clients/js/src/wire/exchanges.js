@@ -182,5 +182,6 @@ function noResponse(/** @type {string} */ url, /** @type {any} */ cause) {
 function failure(/** @type {DayflyError} */ error, /** @type {Reply} */ { status, headers }) {
   const failed = status >= 500 && status !== 507;
   const refused = NOT_APPLIED.includes(error.code) || (error.code === "no_replica" && headers.has("retry-after"));
-  return { error, headers, retry: failed || status === 429 || status === 408, inDoubt: failed && !refused };
+  const retry = (failed || status === 429 || status === 408) && !headers.has("dayfly-final");
+  return { error, headers, retry, inDoubt: failed && !refused };
 }

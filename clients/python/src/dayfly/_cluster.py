@@ -127,6 +127,8 @@ class Failure:
     time_left: float | None = None
     # The request only waited for a connection, which shows nothing about the replica.
     was_queued: bool = False
+    # The server says that another attempt cannot help.
+    is_final: bool = False
 
     @property
     def is_silence(self) -> bool:
@@ -356,6 +358,7 @@ class Cluster:
         if isinstance(outcome, Failure):
             outcome.replica = response.headers.get("dayfly-replica")
             outcome.is_complete = response.headers.get("dayfly-complete") != "false"
+            outcome.is_final = "dayfly-final" in response.headers
             if (left_ms := response.headers.get("dayfly-time-left-ms", "")).isdecimal():
                 outcome.time_left = int(left_ms) / 1000
         return outcome

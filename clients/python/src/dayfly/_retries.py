@@ -229,7 +229,10 @@ class Retries:
 
     def _prepare_retry(self, attempt: _Attempt, failure: Failure, is_last: bool) -> Plan[bool]:
         """Chooses the next URL, and waits if necessary. Returns whether another attempt follows."""
-        if not failure.is_transient:
+        if failure.is_final and failure.code == "not_yet" and attempt.after:
+            self._session._discard([attempt.after])
+            raise session_lost(self._request)
+        if failure.is_final or not failure.is_transient:
             return False
         if failure.was_queued:
             self._index = self._cluster.preferred
