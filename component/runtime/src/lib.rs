@@ -52,6 +52,10 @@ impl wit::Guest for HostComponent {
         start_with(options::read_on_demand, options)
     }
 
+    fn use_home(role: wit::HomeRole) {
+        with_started_runtime(|runtime| runtime.use_home(role));
+    }
+
     fn setting(name: String) -> Option<String> {
         with_started_runtime(|runtime| options::shown(&runtime.settings().values, &name))
     }

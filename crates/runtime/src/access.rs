@@ -49,7 +49,7 @@ impl HostRuntime {
                 self.requests.enqueue(id);
             }
             (JwksStep::Proceed, Err(Response { status, headers, body, .. })) => {
-                self.respond(id, PlainResponse { status, headers, body });
+                self.respond(id, PlainResponse { status, headers, body: body.into() });
             }
             (JwksStep::Unavailable(reason), _) => self.respond(id, HostError::unchecked_token(&reason)),
             (JwksStep::Wait, _) => {

@@ -26,6 +26,7 @@ mod cache;
 pub mod clock;
 mod credentials;
 mod header_block;
+mod home;
 mod lifecycle;
 mod link;
 mod message;

@@ -1,5 +1,7 @@
 //! Converts HTTP messages between the types of `wit/runtime` and those of the replica.
 
+use std::rc::Rc;
+
 use dayfly_common::http::HostError;
 use serde_json::Value;
 
@@ -12,12 +14,12 @@ use crate::wit;
 pub struct PlainResponse {
     pub status: u16,
     pub headers: Vec<(String, String)>,
-    pub body: Vec<u8>,
+    pub body: Rc<Vec<u8>>,
 }
 
 impl PlainResponse {
     pub fn new(status: u16, body: impl Into<Vec<u8>>) -> Self {
-        Self { status, headers: Vec::new(), body: body.into() }
+        Self { status, headers: Vec::new(), body: Rc::new(body.into()) }
     }
 
     pub fn json(status: u16, body: &Value) -> Self {
@@ -31,7 +33,7 @@ impl PlainResponse {
 
     pub fn into_wit(self, id: u32) -> wit::Response {
         let headers = format_headers(&self.headers);
-        wit::Response { id, status: self.status, headers, body: text(self.body) }
+        wit::Response { id, status: self.status, headers, body: text(Rc::unwrap_or_clone(self.body)) }
     }
 }
 

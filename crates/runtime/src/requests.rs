@@ -17,10 +17,11 @@ use crate::message::{PlainResponse, pairs};
 use crate::replica::api::Request;
 use crate::routes::is_host_route;
 use crate::runtime::HostRuntime;
+use crate::state::budget::Charge;
 use crate::state::lifecycle::RuntimePhase;
 use crate::state::requests::{OpenRequest, OpenRequests, RequestProgress};
 use crate::state::saves::{HeldOutput, SaveQueue};
-use crate::wit::{self, Caller, Command};
+use crate::wit::{self, Caller};
 
 impl HostRuntime {
     /// Handles a request. Returns its response, unless a command will carry it.
@@ -43,7 +44,7 @@ impl HostRuntime {
         };
         let (request, progress) = (Rc::new(request), RequestProgress::Queued);
         let confirmation = self.settings.confirm_rules.default;
-        let open = OpenRequest {
+        let mut open = OpenRequest {
             request,
             waits,
             confirmation,
@@ -53,10 +54,15 @@ impl HostRuntime {
             read: None,
             timer: None,
             next_delta: None,
+            charge: Charge::default(),
         };
         if let Some(response) = self.route(&open.request) {
             return Some(open.with_cors(response).into_wit(id));
         }
+        open.charge = match self.requests.budget.admit(&open.request, open.is_watch()) {
+            Ok(charge) => charge,
+            Err(error) => return Some(open.with_cors(error.into()).into_wit(id)),
+        };
         self.requests.open.insert(id, open);
         if caller == Caller::Trusted {
             self.requests.enqueue(id)
@@ -89,7 +95,8 @@ impl HostRuntime {
         let must_wait =
             self.storage.collects_writes(|| self.requests.postponed.is_empty() && self.requests.has_new_write());
         let holds_writes = must_wait && self.driver.is_awake() && !self.driver.is_draining();
-        if !self.is_between_invocations() && !self.lifecycle.is_leaving && !holds_writes {
+        let has_room = !self.requests.budget.holds_too_much();
+        if !self.is_between_invocations() && !self.lifecycle.is_leaving && !holds_writes && has_room {
             self.requests.arrived.extend(std::mem::take(&mut self.requests.postponed));
         }
         let mut has_admitted = false;
@@ -133,6 +140,10 @@ impl HostRuntime {
         if self.requests.bootstrap_deadline.is_some() && self.driver.is_awake() && !skips_bootstrap {
             return self.requests.bootstrapping.push(id);
         }
+        if self.requests.budget.holds_too_much() && (open.is_write() || self.settings.confirms_stored()) {
+            self.requests.postponed.insert(id);
+            return;
+        }
         if self.awaits_store(id) {
             return;
         }
@@ -152,6 +163,9 @@ impl HostRuntime {
         if self.requests.polls.due().is_some() {
             while let Some(id) = self.requests.polls.pop(steady()) {
                 self.execute(id);
+                if self.commands.is_full() {
+                    return self.requests.polls.end_round(steady());
+                }
             }
         }
     }
@@ -180,6 +194,7 @@ impl HostRuntime {
         };
         let request = Rc::clone(&open.request);
         let (response, after) = self.invoke(&request);
+        let is_lost = self.awaits_lost_writes(&request, &response);
         drop(request);
         if after.is_some() {
             self.storage.note_applied_write();
@@ -191,14 +206,17 @@ impl HostRuntime {
         } else if let Some(queueing) = catching_up(&self.driver, response.status, &response.body) {
             // The stale state is not good enough for this request.
             queueing.ask(&mut self.driver, self.requests.ticket(id), now);
+        } else if is_lost {
+            self.respond(id, response.with([("dayfly-final", "true")]));
         } else if open.waits.is_stream(&open.request.path) {
             self.open_stream(id, response);
         } else if let Some(timeout) = open.waits.timeout.filter(|_| is_not_yet(response.status, &response.body)) {
             let until = open.arrived + timeout;
             self.hold_long_poll(id, response, until);
         } else if let Some(frame) = after.filter(|_| open.confirmation.broker != BrokerWait::Never) {
+            let bytes = response.body.len();
             hold(&mut self.driver, open.confirmation.broker, frame, (id, response), now());
-            self.mark_applied(id);
+            self.mark_applied(id, bytes);
         } else {
             self.respond_once_stored(id, response);
         }
@@ -220,9 +238,11 @@ impl HostRuntime {
         }
     }
 
-    fn mark_applied(&mut self, id: u32) {
+    fn mark_applied(&mut self, id: u32, response_bytes: usize) {
         self.stop_waiting(id);
-        self.requests.open.entry(id).and_modify(|open| open.progress = RequestProgress::Applied);
+        let Some(open) = self.requests.open.get_mut(&id) else { return };
+        open.progress = RequestProgress::Applied;
+        self.requests.budget.hold_response(&mut open.charge, response_bytes);
     }
 
     /// Sends a response of the replica, after saving the state if its confirmation requires that.
@@ -241,7 +261,7 @@ impl HostRuntime {
         if is_stored || disclosure.is_none() && !tries_to_save {
             return self.respond(id, response);
         }
-        self.mark_applied(id);
+        self.mark_applied(id, response.body.len());
         self.emit_after_save(HeldOutput::Response(id, disclosure, response));
     }
 
@@ -272,7 +292,7 @@ impl HostRuntime {
 
     pub(crate) fn respond(&mut self, id: u32, response: impl Into<PlainResponse>) {
         if let Some(open) = self.remove_request(id) {
-            self.commands.push(Command::Respond(open.with_cors(response.into()).into_wit(id)));
+            self.commands.push_response(id, open.with_cors(response.into()));
         }
     }
 
@@ -286,6 +306,7 @@ impl HostRuntime {
     pub(crate) fn remove_request(&mut self, id: u32) -> Option<OpenRequest> {
         self.stop_waiting(id);
         let removed = self.requests.open.remove(&id);
+        removed.iter().for_each(|open| self.requests.budget.release(open.charge));
         if removed.is_some() && self.requests.open.is_empty() {
             self.storage.note_last_response();
         }

@@ -4,7 +4,8 @@ use dayfly_common::http::HostError;
 use dayfly_common::http::wake::{self, WakeStatus};
 use serde_json::Value;
 
-use crate::message::{self, PlainResponse};
+use crate::link::ClusterLink;
+use crate::message::PlainResponse;
 use crate::replica::api::Request;
 use crate::runtime::HostRuntime;
 use crate::state::lifecycle::RuntimePhase;
@@ -58,11 +59,12 @@ impl HostRuntime {
         if self.is_awaiting_demand() {
             return Ok(());
         }
-        let (code, text, reason) = if !self.driver.is_linked() {
+        let is_resting = self.is_resting();
+        let (code, text, reason) = if !self.driver.is_linked() && !is_resting {
             ("not_connected", "not connected to the broker", self.link_error.as_deref())
         } else if let Some(reason) = self.link.blocked().or(self.driver.stall()) {
             ("blocked", "the broker is not accepting messages", Some(reason))
-        } else if !self.driver.is_complete() {
+        } else if !self.driver.is_complete() && !is_resting {
             ("not_complete", "the replica is still bootstrapping", None)
         } else if let Some(reason) = self.storage.error() {
             ("not_stored", "the last save failed", Some(reason))
@@ -70,6 +72,16 @@ impl HostRuntime {
             return Ok(());
         };
         Err(HostError::retryable(code, with_reason(text, reason)))
+    }
+
+    /// Returns whether a replica that has the database is between invocations, or just waking. It
+    /// needs no connection then.
+    fn is_resting(&self) -> bool {
+        // Connecting to a bucket loads the database.
+        let has_loaded = self.lifecycle.bootstrap_time.is_some()
+            || matches!(self.link, ClusterLink::Bucket(_)) && self.lifecycle.phase == RuntimePhase::Running;
+        let is_serving = self.driver.is_awake() && !self.driver.is_waking() && self.driver.is_linked();
+        self.driver.is_short() && has_loaded && !is_serving && self.link_error.is_none()
     }
 
     /// Serves an authorized request for `/v1/wake`, `/v1/save` or a path outside the API.
@@ -98,10 +110,7 @@ impl HostRuntime {
         if !self.driver.is_complete() {
             return Some(HostError::retryable("not_yet", "the replica is still bootstrapping: try again").into());
         }
-        // A status request shows whether the replica has the session's writes.
-        let mut status = message::request("GET".to_owned(), "/v1/status".to_owned(), Vec::new());
-        status.headers.extend(request.headers.iter().filter(|(name, _)| name == "dayfly-after").cloned());
-        Some(self.invoke(&status).0).filter(|response| response.status != 200)
+        self.check_session(request)
     }
 }
 

@@ -19,7 +19,9 @@ use crate::replica::types::{Effects, Frame};
 use crate::replica::{api, calls, folding, idempotency};
 use crate::settings::RuntimeSettings;
 use crate::state::access::{AccessControl, JwksOperation};
+use crate::state::budget::RequestBudget;
 use crate::state::lifecycle::LifecycleProgress;
+use crate::state::output::CommandQueue;
 use crate::state::requests::{OpenRequests, RequestTicket};
 use crate::state::storage::Storage;
 use crate::state::watches::SharedReads;
@@ -90,7 +92,7 @@ pub struct HostRuntime {
     pub(crate) unsigned_calls: Vec<Call>,
     pub(crate) role: RoleCredentials,
     pub(crate) operations: BTreeMap<u32, PendingOperation>,
-    pub(crate) commands: Vec<Command>,
+    pub(crate) commands: CommandQueue,
     /// Whether the replica has returned new effects since the last `poll`.
     pub(crate) has_new_effects: bool,
     /// `next-tick`, `serve-anyone`, `quiet`, `replay` and `done-with` of the latest effects.
@@ -114,6 +116,8 @@ impl HostRuntime {
         if shared.hold_folding {
             folding::hold();
         }
+        let config = settings.config(&name, 0);
+        let budget = RequestBudget::new(config.store_bytes as usize, config.frame_bytes as usize);
         let mut runtime = Self {
             mode: settings.new_mode(),
             driver: settings.new_driver(),
@@ -121,14 +125,14 @@ impl HostRuntime {
             link_error: None,
             lifecycle: LifecycleProgress::default(),
             access: AccessControl::new(&settings)?,
-            requests: OpenRequests::new(),
+            requests: OpenRequests::new(budget),
             watches: SharedReads::new(),
             storage: settings.new_storage(),
             finished_calls: Vec::new(),
             unsigned_calls: Vec::new(),
             role: RoleCredentials::default(),
             operations: BTreeMap::new(),
-            commands: Vec::new(),
+            commands: CommandQueue::default(),
             has_new_effects: false,
             last_effects: Default::default(),
             last_operation: 0,
@@ -161,7 +165,7 @@ impl HostRuntime {
         if !effects.frames.is_empty() || effects.started_anew || lasting_effects(&effects) != self.last_effects {
             self.take(effects);
         }
-        (PlainResponse { status, headers, body }, after)
+        (PlainResponse { status, headers, body: body.into() }, after)
     }
 
     /// Returns when the replica wants its next tick, in Unix milliseconds.

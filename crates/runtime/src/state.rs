@@ -1,7 +1,9 @@
 //! The parts of the runtime's state. None of them knows the runtime.
 
 pub mod access;
+pub mod budget;
 pub mod lifecycle;
+pub mod output;
 pub mod private;
 pub mod requests;
 pub mod saves;

@@ -13,7 +13,7 @@ use crate::replica::{access, checkpoint, journal};
 use crate::runtime::{HostRuntime, PendingOperation};
 use crate::state::saves::{Checkpoints, FinishedSave, HeldOutput, LoadProgress, SaveKind};
 use crate::state::storage::Storage;
-use crate::wit::{Command, Outcome};
+use crate::wit::Outcome;
 
 const STATE_DROPPED: &str = "the replica dropped its state after a long freeze";
 
@@ -162,7 +162,7 @@ impl HostRuntime {
             (HeldOutput::Response(id, _, response), _) => self.respond(id, response),
             (HeldOutput::Event(id, event), None) => {
                 if self.requests.open.contains_key(&id) {
-                    self.commands.push(Command::WriteStream((id, event)));
+                    self.commands.push_event(id, event);
                 }
             }
             (HeldOutput::Event(id, _), Some(_)) => self.close_stream(id),

@@ -40,16 +40,17 @@ impl HostRuntime {
             // request, it would run on the empty state instead of waiting for the bootstrap.
             self.status();
         }
-        let is_finished = (0..PASSES_MAX).any(|_| !self.run_pass());
-        if let Some(link) = self.link.remote() {
-            // These come first, because the host releases its sockets on `stopped`.
-            self.commands.splice(..0, link.take_commands().into_iter().map(Command::Broker));
-        }
+        let is_finished = (0..PASSES_MAX).any(|_| !self.commands.is_full() && !self.run_pass());
+        // These come first, because the host releases its sockets on `stopped`.
+        let for_broker = self.link.remote().map(|link| link.take_commands()).unwrap_or_default();
+        let mut commands = Vec::from_iter(for_broker.into_iter().map(Command::Broker));
+        let is_finished = is_finished && !self.commands.is_full();
+        self.commands.take_turn(&mut commands);
         self.discount_own_work(began.steady);
         let timeout = if is_finished { self.timeout() } else { Some(Duration::ZERO) };
         self.has_new_effects = false;
         let timeout_ms = timeout.map(|time| u32::try_from(time.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX));
-        Turn { commands: std::mem::take(&mut self.commands), timeout_ms }
+        Turn { commands, timeout_ms }
     }
 
     /// Keeps a long `poll`, such as one that merges the database, from counting against the broker.
@@ -65,6 +66,9 @@ impl HostRuntime {
     fn run_pass(&mut self) -> bool {
         self.admit_requests();
         self.run_tasks();
+        if self.commands.is_full() {
+            return true;
+        }
         if self.is_serving() {
             self.serve_deferred_requests();
             self.notify_watchers();
@@ -110,7 +114,7 @@ impl HostRuntime {
     }
 
     fn run_tasks(&mut self) {
-        while self.can_run_tasks() {
+        while self.can_run_tasks() && !self.commands.is_full() {
             let task = self.driver.next(now());
             self.perform_actions();
             let Some(task) = task else {

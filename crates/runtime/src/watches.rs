@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use dayfly_common::http::HostError;
 use dayfly_common::http::wait::{
-    COMMENT, COMMENT_EVERY, HELD_WRITES_MAX, RETRY, STREAM_HEADERS, ends_stream, event_if_changed, is_not_yet, is_read,
+    COMMENT, COMMENT_EVERY, HELD_WRITES_MAX, RETRY, STREAM_HEADERS, ends_stream, event_prefix_if_changed, is_not_yet,
+    is_read,
 };
 use dayfly_common::settings::table;
 use dayfly_common::watches::ReadId;
@@ -18,6 +19,7 @@ use dayfly_driver::forget_lease;
 use crate::clock::steady;
 use crate::message::{PlainResponse, pairs, text};
 use crate::runtime::HostRuntime;
+use crate::state::output::SharedEvent;
 use crate::state::requests::RequestProgress;
 use crate::state::saves::HeldOutput;
 use crate::wit::Command;
@@ -76,7 +78,9 @@ impl HostRuntime {
         // After a pause of the process, a client whose token has expired must not get an update.
         self.expire_requests();
         self.collect_changes();
-        while let Some(read) = self.watches.reads.pop_due(steady()) {
+        while !self.commands.is_full()
+            && let Some(read) = self.watches.reads.pop_due(steady())
+        {
             self.evaluate(read);
         }
     }
@@ -99,8 +103,8 @@ impl HostRuntime {
             RequestProgress::Polling(_) => self.respond_once_stored(id, response.clone()),
             RequestProgress::Streaming { .. } if ends_stream(*status, headers) => self.close_stream(id),
             RequestProgress::Streaming { is_paused: false } => {
-                if let Some(event) = event_if_changed(*status, headers, body, &mut open.waits.last_event) {
-                    self.emit_once_stored(HeldOutput::Event(id, text(event)));
+                if let Some(prefix) = event_prefix_if_changed(*status, headers, &mut open.waits.last_event) {
+                    self.emit_once_stored(HeldOutput::Event(id, SharedEvent { prefix, body: Rc::clone(body) }));
                 }
             }
             _ => {}

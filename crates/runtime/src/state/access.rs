@@ -24,6 +24,8 @@ pub enum JwksOperation {
 
 pub struct AccessControl {
     policy: OriginPolicy,
+    /// Whether the platform passes on only requests for the application's own host names.
+    pub trusts_host: bool,
     pub needs_token: bool,
     /// The identity provider's keys, unless the setting itself contains them.
     pub cache: Option<JwksCache>,
@@ -58,6 +60,7 @@ impl AccessControl {
         let (origins, hosts) = (list(&table::ALLOW_ORIGIN), list(&table::ALLOW_HOST));
         Ok(Self {
             policy: OriginPolicy { origins, hosts, check_host: true },
+            trusts_host: false,
             needs_token: provider.is_some() || values.is_given(&table::TOKEN_KEYS),
             cache,
             entry,
@@ -91,7 +94,10 @@ impl AccessControl {
         };
         let header = |name: &str| header(&request.headers, name);
         let Some(policy) = settings.origin_policy(&self.policy, header("host")) else { return Ok(None) };
-        let admitted = policy.admit(header("host"), header("origin"));
+        let is_own = |origin: &str| {
+            self.trusts_host && origin.split_once("://").is_some_and(|(_, authority)| Some(authority) == header("host"))
+        };
+        let admitted = policy.admit(header("host"), header("origin").filter(|origin| !is_own(origin)));
         let setting = |name: &str| format!("the setting {}", settings.values.spelling(name));
         admitted.map_err(|rejection| HostError::foreign(&rejection, setting))?;
         match header("origin").zip(preflight_headers(&request.method, header)) {

@@ -14,6 +14,7 @@ use dayfly_common::watches::{PollQueue, ReadId, is_poll};
 use crate::clock::steady;
 use crate::message::{PlainResponse, header};
 use crate::replica::api::Request;
+use crate::state::budget::{Charge, RequestBudget};
 
 /// The minimum interval between attempts of a write that needs data from another replica.
 const WRITE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -34,6 +35,7 @@ pub struct OpenRequest {
     pub timer: Option<Duration>,
     /// The number of the first delta that was taken after the request ran.
     pub next_delta: Option<u64>,
+    pub charge: Charge,
 }
 
 pub enum RequestProgress {
@@ -76,14 +78,15 @@ impl Drop for RequestTicket {
 /// The unfinished requests. The queues may contain the ids of finished ones, which are skipped.
 pub struct OpenRequests {
     pub open: BTreeMap<u32, OpenRequest>,
+    pub budget: RequestBudget,
     /// The time until which requests wait for the bootstrap, or `None` once that wait is over.
     pub bootstrap_deadline: Option<Duration>,
     /// Whether the driver has released a request since connecting, and so is done with the backlog.
     pub has_caught_up: bool,
     /// Authorized requests that have not been passed to the driver.
     pub arrived: VecDeque<u32>,
-    /// Writes that wait for further ones, and watches that arrived between invocations, which must
-    /// not wake the replica.
+    /// Writes that wait for further ones or for memory, and watches that arrived between
+    /// invocations, which must not wake the replica.
     pub postponed: BTreeSet<u32>,
     pub bootstrapping: Vec<u32>,
     pub polls: PollQueue<u32, Duration>,
@@ -95,9 +98,10 @@ pub struct OpenRequests {
 }
 
 impl OpenRequests {
-    pub fn new() -> Self {
+    pub fn new(budget: RequestBudget) -> Self {
         Self {
             open: BTreeMap::new(),
+            budget,
             bootstrap_deadline: None,
             has_caught_up: false,
             arrived: VecDeque::new(),

@@ -13,6 +13,7 @@ use crate::clock::{random, steady};
 use crate::message::PlainResponse;
 use crate::replica::calls::Call;
 use crate::replica::{checkpoint, journal};
+use crate::state::output::SharedEvent;
 use crate::store_client::StoreClient;
 
 /// How often the replica may announce that it is still loading.
@@ -25,7 +26,7 @@ pub type Job<T> = Pin<Box<dyn Future<Output = T>>>;
 pub enum HeldOutput {
     /// Without a disclosure, the response is sent even if the save fails.
     Response(u32, Option<Disclosure>, PlainResponse),
-    Event(u32, String),
+    Event(u32, SharedEvent),
     Call(Call),
     /// The response to `/v1/save`, which waits for a checkpoint.
     Saved(u32),
