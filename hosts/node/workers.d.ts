@@ -28,4 +28,6 @@ export interface WorkerOptions extends Omit<Options, "fetch" | "token" | "tokenH
   locationHint?: DurableObjectLocationHint;
   /** Serves reads from a replica in this isolate, within the staleness bound. Default: false. */
   replica?: boolean;
+  /** The path under which `fetch` serves the API, such as `/db`. Default: none. */
+  basePath?: string;
 }

@@ -144,7 +144,7 @@ fn run_embedded(workspace: &Workspace, toolchain: &Toolchain, args: &BenchArgs) 
         return command::run(node.arg("bench/memory.js").args(args.arguments()));
     }
     if args.filter.as_deref() == Some("embedded/workers") {
-        return command::run(node.args(["--experimental-websocket", "bench/workers.js"]).args(args.arguments()));
+        return command::run(node.arg("bench/workers.js").args(args.arguments()));
     }
     let script = match args.filter.as_deref() {
         Some("embedded/start") => "bench/start.js",

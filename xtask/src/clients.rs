@@ -48,6 +48,7 @@ const PYTHON_TOOLS: [&str; 26] = [
 
 /// The versions of Node.js that Lambda has runtimes for.
 const LAMBDA_NODES: [&str; 2] = ["nodejs=22", "nodejs=24"];
+const VITEST_NODE: &str = "nodejs=24";
 
 /// Environment variable that restricts the npm scripts to the test files whose name contains it.
 const FILE_VARIABLE: &str = "DAYFLY_TEST_FILE";
@@ -64,6 +65,8 @@ pub enum ClientSuite {
     Runtimes,
     /// hosts/node/workers, in Cloudflare's runtime
     Workers,
+    /// examples/workers, in Cloudflare's Vitest integration
+    Vitest,
     /// clients/python
     Python,
     /// tests/api: the client commands behind a gateway
@@ -106,6 +109,7 @@ impl ClientSuite {
             Self::LambdaNodes => return lambda_node_tests(workspace),
             Self::Runtimes => runtime_tests(workspace)?,
             Self::Workers => npm::script(workspace, embedded::DIRECTORY, "test:workers"),
+            Self::Vitest => vitest_tests(workspace)?,
             Self::Python => pytest(workspace, &["-k", filter])?,
             Self::Gateway => pytest(workspace, &["-k", filter, "-p", "no:cacheprovider", "../../tests/api"])?,
             Self::Alerts => alert_tests(workspace)?,
@@ -148,18 +152,23 @@ fn embedded_tests(workspace: &Workspace) -> Result<Command> {
     Ok(npm::script(workspace, embedded::DIRECTORY, "test"))
 }
 
+/// Returns a command that runs test files of hosts/node on another version of Node.js.
+fn tests_on(workspace: &Workspace, package: &str, files: &[&str]) -> Result<Command> {
+    let missing = || format!("installing {package} needs micromamba on the PATH");
+    let mut node = Command::new(conda::find_or_install(workspace, package)?.with_context(missing)?.join("bin/node"));
+    node.current_dir(workspace.root.join(embedded::DIRECTORY));
+    node.args(["--test", "--test-reporter=spec", "--test-timeout=600000"]);
+    node.args(files.iter().map(|name| format!("test/{name}.test.js")));
+    Ok(node)
+}
+
 fn lambda_node_tests(workspace: &Workspace) -> Result<Vec<Command>> {
-    let mut commands = Vec::new();
-    for package in LAMBDA_NODES {
-        let missing = || format!("installing {package} needs micromamba on the PATH");
-        let mut node =
-            Command::new(conda::find_or_install(workspace, package)?.with_context(missing)?.join("bin/node"));
-        node.current_dir(workspace.root.join(embedded::DIRECTORY));
-        node.args(["--test", "--test-reporter=spec", "--test-timeout=600000"]);
-        node.args(["api", "lambda", "snapstart"].map(|name| format!("test/{name}.test.js")));
-        commands.push(node);
-    }
-    Ok(commands)
+    LAMBDA_NODES.iter().map(|package| tests_on(workspace, package, &["api", "lambda", "snapstart"])).collect()
+}
+
+fn vitest_tests(workspace: &Workspace) -> Result<Command> {
+    npm::install(workspace, &format!("{}/test/vitest", embedded::DIRECTORY))?;
+    tests_on(workspace, VITEST_NODE, &["vitest/example"])
 }
 
 fn runtime_tests(workspace: &Workspace) -> Result<Command> {

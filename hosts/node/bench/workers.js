@@ -1,9 +1,8 @@
 // Measures Dayfly in workerd beside a plain Durable Object counter. It needs Linux.
 
-import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
-import { awaitLocalReads, fill, times } from "../test/workers/fixtures.js";
+import { awaitLocalReads, fill, INSPECTED, memoryMeter, times } from "../test/workers/fixtures.js";
 import { deploy, OPEN } from "../test/workers/workerd.js";
 
 const SHARE = process.argv.includes("--quick") ? 0.1 : 1;
@@ -56,37 +55,37 @@ async function measureDistance() {
   console.log(`a write and a read at six isolates, 200 ms away: p50 ${median} ms, p99 ${tail} ms`);
 }
 
-/** Asks V8's inspector for the memory of the home's isolate, apart from WebAssembly's. */
-async function javaScriptBytes(output) {
-  const socket = new WebSocket(`ws://127.0.0.1:${/"listen-inspector","port":(\d+)/.exec(output)[1]}/home`);
-  await once(socket, "open");
-  socket.send(JSON.stringify({ id: 1, method: "Runtime.getHeapUsage" }));
-  const [{ data }] = await once(socket, "message");
-  socket.close();
-  const { usedSize, backingStorageSize } = JSON.parse(data).result;
-  return usedSize + backingStorageSize;
+async function compareBatches() {
+  const { edge } = await deploy(context);
+  const [callers, batches, size] = [8, 50 * SHARE, 100];
+  // The first round warms up.
+  for (const action of ["plainMany", "incrementMany", "plainMany", "incrementMany"]) {
+    const loop = async (caller) => {
+      for (let count = 0; count < batches; count++) await edge.run(action, size, caller * size);
+    };
+    const perSecond = Math.round((callers * batches * size * 1000) / (await timed(() => times(callers, loop))));
+    console.log(`${action}: ${perSecond} increments a second, in batches of ${size}`);
+  }
 }
 
 async function measureFullStore(valueBytes) {
-  const flags = ["--inspector-addr=127.0.0.1:0"];
-  const { home, restart, output, pid } = await deploy(context, { edges: 0, vars: OPEN, flags });
+  const deployment = await deploy(context, { edges: 0, vars: OPEN, flags: INSPECTED });
+  const { home, restart, pid } = deployment;
   const { count } = await fill((batch) => home.run("db", "batch", batch), valueBytes);
   await restart();
   const cpuMs = () => Math.round(parseInt(readFileSync(`/proc/${pid()}/schedstat`, "utf8")) / 1e6);
   const startupMs = cpuMs();
   await home.run("get", "n");
   console.log(`${count} values: ${startupMs} ms of CPU to start workerd, ${cpuMs() - startupMs} ms to load the home`);
-  for (const name of ["the home", "with an isolate replica"]) {
-    await home.run("wasmBytes");
-    await fetch(`${home.url}/v1/snapshot`, { method: "POST" });
-    const [script, wasm] = [await javaScriptBytes(output()), await home.run("wasmBytes")];
-    console.log(`  after a snapshot, ${name}: WebAssembly ${megabytes(wasm)}, JavaScript ${megabytes(script)}`);
-    await awaitLocalReads(home);
-  }
+  const snapshotMs = await timed(() => fetch(`${home.url}/v1/snapshot`, { method: "POST" }));
+  const { wasm, script } = await (await memoryMeter(context, deployment))();
+  const memory = `WebAssembly ${megabytes(wasm)}, JavaScript ${megabytes(script)}`;
+  console.log(`  after a snapshot of ${Math.round(snapshotMs)} ms: ${memory}`);
 }
 
 try {
   await compareCalls();
+  await compareBatches();
   await measureDistance();
   for (const valueBytes of [16, 20_000]) await measureFullStore(valueBytes);
 } finally {

@@ -16,6 +16,7 @@ const compilerOptions = { module: ts.ModuleKind.CommonJS, target: ts.ScriptTarge
 const INSTANTIATE = `export function instantiate(
   compile: (file: string) => WebAssembly.Module | undefined,
   imports: object,
+  instantiateCore?: (module: WebAssembly.Module, imports: any) => WebAssembly.Instance,
 ): object;
 `;
 /** The types of the modules that are generated from the components. */

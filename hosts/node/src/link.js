@@ -9,6 +9,7 @@ import { instantiate as instantiateReplica } from "../generated/replica.js";
  *
  * @typedef {object} Platform
  * @property {(file: string) => WebAssembly.Module | undefined} compile
+ * @property {(module: WebAssembly.Module, imports: any) => WebAssembly.Instance} [instantiate]
  * @property {{read(): number, readForReplica(): number}} clock The wall clock, in Unix milliseconds.
  * @property {() => bigint} steadyNs
  * @property {() => bigint} randomU64
@@ -16,11 +17,12 @@ import { instantiate as instantiateReplica } from "../generated/replica.js";
 
 /** @returns {Runtime} */
 export function linkComponents(/** @type {Platform} */ platform) {
-  const { compile, clock } = platform;
+  const { compile, instantiate, clock } = platform;
   const replicaWasi = wasi(platform, () => clock.readForReplica());
-  const exports = Object.entries(instantiateReplica(compile, replicaWasi));
+  const exports = Object.entries(instantiateReplica(compile, replicaWasi, instantiate));
   const imports = Object.fromEntries(exports.map(([name, functions]) => [name.split("@")[0], functions]));
-  return /** @type {any} */ (instantiateHost(compile, { ...imports, ...wasi(platform, () => clock.read()) })).runtime;
+  const hostWasi = wasi(platform, () => clock.read());
+  return /** @type {any} */ (instantiateHost(compile, { ...imports, ...hostWasi }, instantiate)).runtime;
 }
 
 function wasi(/** @type {Platform} */ { steadyNs, randomU64 }, /** @type {() => number} */ wallMs) {

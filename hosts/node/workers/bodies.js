@@ -1,6 +1,7 @@
 // Reads bodies within the memory of an isolate.
 
 import { Buffer } from "node:buffer";
+import { startTimer } from "./real-time.js";
 
 const ARRIVAL_MS = 120_000;
 
@@ -56,7 +57,10 @@ class BodyReader {
 
   async read(/** @type {number} */ limit, onChunk = () => {}) {
     const chunks = [];
-    const timer = setTimeout(() => this.fail(new Error(`the body did not arrive within ${ARRIVAL_MS} ms`)), ARRIVAL_MS);
+    const cancelTimer = startTimer(
+      () => this.fail(new Error(`the body did not arrive within ${ARRIVAL_MS} ms`)),
+      ARRIVAL_MS,
+    );
     try {
       while (this.length < limit) {
         const { done, value } = await this.#reader.read();
@@ -68,7 +72,7 @@ class BodyReader {
     } catch (/** @type {any} */ error) {
       this.#error ??= error;
     }
-    clearTimeout(timer);
+    cancelTimer();
     this.#cancel();
     if (this.#error) throw this.#error;
     return Buffer.concat(chunks, Math.min(this.length, limit));

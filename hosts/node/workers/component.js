@@ -2,18 +2,28 @@
 
 import { modules, replicaHash } from "../generated/compiled.js";
 import { linkComponents } from "../src/link.js";
+import { realNow } from "./real-time.js";
 
+/** Unlike the timers, the wall clock follows a test's fake clock, so that TTLs can pass. */
+const wallMs = () => Math.max(0, Math.floor(Date.now()));
 let lastNs = 0n;
 
 /**
  * Starts a runtime, or throws if a setting is invalid.
  * @param {Record<string, string>} variables
- * @param {"continuous" | "invocations"} scheduling
+ * @param {"reader" | "owner" | "only-writer"} role
  */
-export function startRuntime(variables, scheduling) {
+export function startRuntime(variables, role) {
+  /** @type {WebAssembly.Memory[]} */
+  const memories = [];
   const runtime = linkComponents({
     compile: (file) => modules.get(file),
-    clock: { read: Date.now, readForReplica: Date.now },
+    instantiate(module, imports) {
+      const instance = new WebAssembly.Instance(module, imports);
+      if (instance.exports.memory instanceof WebAssembly.Memory) memories.push(instance.exports.memory);
+      return instance;
+    },
+    clock: { read: wallMs, readForReplica: wallMs },
     steadyNs,
     randomU64: () => crypto.getRandomValues(new BigUint64Array(1))[0],
   });
@@ -22,10 +32,11 @@ export function startRuntime(variables, scheduling) {
     ...identity,
     settings: [],
     environment: Object.entries(variables),
-    scheduling,
+    scheduling: role === "reader" ? "continuous" : "invocations",
     transport: "library",
   });
-  return runtime;
+  runtime.useHome(role);
+  return { runtime, memoryBytes: () => memories.reduce((sum, { buffer }) => sum + buffer.byteLength, 0) };
 }
 
 /**
@@ -33,6 +44,6 @@ export function startRuntime(variables, scheduling) {
  * compares them to decide whether a read of the log began before or after a request.
  */
 function steadyNs() {
-  const now = BigInt(Math.floor(performance.now())) * 1_000_000n;
+  const now = BigInt(realNow()) * 1_000_000n;
   return (lastNs = now > lastNs ? now : lastNs + 1n);
 }

@@ -1,5 +1,6 @@
 import { DurableObject } from "cloudflare:workers";
 import { BodyBudget, BusyError } from "./bodies.js";
+import { storageError } from "./failures.js";
 import { HomeReplica } from "./home-replica.js";
 import {
   CALL_BYTES_MAX,
@@ -13,13 +14,15 @@ import {
   trustedCall,
 } from "./messages.js";
 import { ObjectTable } from "./object-table.js";
-import { LogBucket, s3Error } from "./s3.js";
-import { BUCKET, WorkerSettings } from "./settings.js";
+import { realNow } from "./real-time.js";
+import { isS3Request, LogBucket, s3Error } from "./s3.js";
+import { WorkerSettings } from "./settings.js";
 import { checkBodyHash, checkSignature } from "./signature.js";
+import { Turns } from "./turns.js";
 
 /** The time from a commit to the alarm, and between alarms while a trigger is unfinished. */
 const ALARM_MS = 30_000;
-/** This exceeds the snapshot of a full store. */
+/** Another host writes a larger snapshot in slices. */
 const OBJECT_BYTES_MAX = 14 << 20;
 /** Concurrent writers can exceed `store-mib` a little, and must still be able to delete. */
 const OVERFILL_BYTES_MAX = 1 << 20;
@@ -31,8 +34,11 @@ const OVERFILL_BYTES_MAX = 1 << 20;
 export class DayflyHome extends DurableObject {
   #settings = new WorkerSettings(this.env);
   #bucket = new LogBucket(new ObjectTable(this.ctx.storage), this.#settings.cluster);
-  #replica = new HomeReplica(this.#settings, (request) => this.#accessLog(request));
-  #apiBodies = new BodyBudget(4 * CALL_BYTES_MAX);
+  #replica = new HomeReplica(this.#settings, (request) => this.#accessLog(request, true));
+  #turns = new Turns();
+  /** Whether the store had room after the latest commit of another host. */
+  #hasRoom = false;
+  #apiBodies = new BodyBudget(2 * CALL_BYTES_MAX);
   #s3Bodies = new BodyBudget(OBJECT_BYTES_MAX);
 
   /** Serves a call of a Worker's client. */
@@ -42,7 +48,7 @@ export class DayflyHome extends DurableObject {
 
   /** Serves an isolate replica. The home's own replica need not start for that. */
   async readLog(/** @type {string} */ url, /** @type {[string, string][]} */ headers) {
-    const read = () => this.#bucket.serve({ method: "GET", url, headers, body: NO_BODY });
+    const read = () => this.#serveLog({ method: "GET", url, headers, body: NO_BODY }, false);
     const reply = read();
     if (reply.status !== 404) return reply;
     // The database may not exist yet, and an isolate replica cannot create it.
@@ -51,7 +57,7 @@ export class DayflyHome extends DurableObject {
   }
 
   async fetch(/** @type {Request} */ request) {
-    const isS3 = new URL(request.url).pathname.split("/")[1] === BUCKET;
+    const isS3 = isS3Request(request);
     try {
       return toResponse(await (isS3 ? this.#serveS3(request) : this.#serveApi(request)));
     } catch (/** @type {any} */ error) {
@@ -66,12 +72,14 @@ export class DayflyHome extends DurableObject {
   async alarm() {
     const triggers = (await this.#status())?.triggers;
     if (triggers && triggers.waiting + triggers.due + triggers.unchecked === 0) return;
-    await this.ctx.storage.setAlarm(Date.now() + ALARM_MS);
+    await this.ctx.storage.setAlarm(realNow() + ALARM_MS);
     await this.#replica.request(trustedCall("POST", "/v1/wake", "", '{"seconds":1}'));
   }
 
   async #serveApi(/** @type {Request} */ request) {
     if (!this.#settings.isPublic) return closedReply();
+    // A home that has hibernated is ready once it has loaded its database.
+    if (new URL(request.url).pathname === "/readyz") await this.#replica.request(LOADING_READ);
     return this.#replica.request(publicCall(request, await this.#apiBodies.read(request, CALL_BYTES_MAX)));
   }
 
@@ -80,7 +88,11 @@ export class DayflyHome extends DurableObject {
     if (rejection) return rejection;
     const { method, url, headers } = request;
     const body = await this.#s3Bodies.read(request, OBJECT_BYTES_MAX);
-    return checkBodyHash(request, body) ?? this.#accessLog({ method, url, headers: [...headers], body });
+    const reply =
+      checkBodyHash(request, body) ?? (await this.#accessLog({ method, url, headers: [...headers], body }, false));
+    // The replica follows each commit. The next one must not wait for it, since it may wait for its turn.
+    if (method === "PUT" && reply.status === 200) this.ctx.waitUntil(this.#checkRoom());
+    return reply;
   }
 
   async #checkS3Head(/** @type {Request} */ request) {
@@ -93,35 +105,52 @@ export class DayflyHome extends DurableObject {
     if (Number(length) > OBJECT_BYTES_MAX) {
       return s3Error(413, "EntityTooLarge", `an object can have at most ${OBJECT_BYTES_MAX >> 20} MiB`);
     }
-    return this.#checkRoom();
+    return this.#hasRoom ? undefined : this.#checkRoom();
   }
 
   /** A host with a larger store could otherwise grow the database until the home cannot load it. */
   async #checkRoom() {
     const status = await this.#status();
+    this.#hasRoom = false;
     if (!status) return s3Error(503, "ServiceUnavailable", "the home's replica is not running; see the Worker's log");
     const { data, limit, caller_keys: keys, caller_keys_limit: keysLimit } = status.usage;
-    if (Math.max(data - limit, keys - keysLimit) <= OVERFILL_BYTES_MAX) return undefined;
+    this.#hasRoom = Math.max(data - limit, keys - keysLimit) <= OVERFILL_BYTES_MAX;
+    if (this.#hasRoom) return undefined;
     const settings = `store-mib ${limit >> 20} and idempotency-mib ${keysLimit >> 20}`;
     return s3Error(403, "QuotaExceeded", `the home is full: delete data through it, and give every host ${settings}`);
   }
 
-  async #accessLog(/** @type {import("./s3.js").LogRequest} */ request) {
+  async #accessLog(/** @type {import("./s3.js").LogRequest} */ request, /** @type {boolean} */ isOwn) {
     const { storage } = this.ctx;
+    const serve = () => this.#serveLog(request, isOwn);
+    if (request.method !== "PUT") return serve();
     try {
       // Any commit may make a trigger due, and its writer may die before running it.
-      if (request.method === "PUT" && !(await storage.getAlarm())) await storage.setAlarm(Date.now() + ALARM_MS);
-      return this.#bucket.serve(request);
-    } catch (/** @type {any} */ error) {
-      // The transaction was rolled back. After a denial, a replica rejects writes with its cause.
-      return s3Error(403, "StorageError", `the Durable Object's storage failed: ${error.message}`);
+      if (!(await storage.getAlarm())) await storage.setAlarm(realNow() + ALARM_MS);
+      const etag = new Map(request.headers).get("if-match");
+      if (!this.#settings.s3Secret || !etag || !request.url.endsWith("/head")) return serve();
+      return await this.#turns.commit({ isOwn, isCurrent: etag === this.#bucket.headEtag() }, serve);
+    } catch (error) {
+      return storageError(error);
     }
   }
 
-  /** Returns the status of the replica once that has read the log, or undefined if it cannot. */
+  #serveLog(/** @type {import("./s3.js").LogRequest} */ request, /** @type {boolean} */ isOwn) {
+    try {
+      return this.#bucket.serve(request, isOwn);
+    } catch (error) {
+      // The transaction was rolled back.
+      return storageError(error);
+    }
+  }
+
+  /**
+   * Returns the status of the replica once that has read the log, or undefined if it cannot.
+   * @returns {Promise<any>}
+   */
   async #status() {
     await this.#replica.request(LOADING_READ);
     const { status, body } = await this.#replica.request(trustedCall("GET", "/v1/status"));
-    return status === 200 ? JSON.parse(String(body)) : undefined;
+    return status === 200 ? new Response(body).json() : undefined;
   }
 }

@@ -29,9 +29,9 @@ export function trustedCall(/** @type {string} */ method, /** @type {string} */ 
 
 /** @returns {Call} */
 export function publicCall(/** @type {Request} */ { method, url, headers }, /** @type {Uint8Array} */ body) {
-  const { pathname, search } = new URL(url);
+  const { host, pathname, search } = new URL(url);
   const limitWait = (/** @type {string} */ seconds) => String(Math.min(Number(seconds), WAIT_SECONDS_MAX));
-  const own = new Map(headers);
+  const own = new Map(headers).set("host", host);
   const prefer = own.get("prefer");
   if (prefer) own.set("prefer", prefer.replace(/(?<=\bwait=)\d+/gi, limitWait));
   return { caller: "network", method, target: pathname + search, headers: headerBlock(own), body };

@@ -1,5 +1,3 @@
-import { Buffer } from "node:buffer";
-
 /** @typedef {{key: string, etag: string, size: number}} StoredObject */
 
 /** A row may have 2 MB. A smaller one saves memory, since each download holds one at a time. */
@@ -28,7 +26,13 @@ export class ObjectTable {
   }
 
   read(/** @type {StoredObject} */ object) {
-    return Buffer.concat([...this.#parts(object)]);
+    const bytes = new Uint8Array(object.size);
+    let offset = 0;
+    for (const part of this.#parts(object)) {
+      bytes.set(part, offset);
+      offset += part.length;
+    }
+    return bytes;
   }
 
   /** Like `read`, but returns a large object as a stream, which fails if the object is replaced. */

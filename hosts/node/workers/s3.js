@@ -17,7 +17,7 @@ export class LogBucket {
   }
 
   /** This method is synchronous, so that nothing comes between a condition and its write. */
-  serve(/** @type {LogRequest} */ { method, url, headers, body }) {
+  serve(/** @type {LogRequest} */ { method, url, headers, body }, isOwn = false) {
     const { pathname, search, searchParams } = new URL(url);
     const key = pathname.slice(`/${BUCKET}/`.length);
     const isListing = method === "GET" && key === "" && searchParams.get("list-type") === "2";
@@ -28,11 +28,15 @@ export class LogBucket {
     }
     if (isListing) return this.#list(named);
     if (search) return s3Error(400, "InvalidArgument", "a request for an object cannot have a query");
-    if (method === "GET") return this.#get(key, new Map(headers));
+    if (method === "GET") return this.#get(key, new Map(headers), isOwn);
     if (method === "PUT") return this.#put(key, new Map(headers), body);
     if (method !== "DELETE") return s3Error(405, "MethodNotAllowed", "the methods are GET, PUT and DELETE");
     this.#table.delete(key);
     return s3Reply(204, "");
+  }
+
+  headEtag() {
+    return this.#table.find(`${this.#cluster}/head`)?.etag;
   }
 
   #list(/** @type {string} */ prefix) {
@@ -41,22 +45,32 @@ export class LogBucket {
     return s3Reply(200, `<ListBucketResult><IsTruncated>false</IsTruncated>${contents}</ListBucketResult>`);
   }
 
-  #get(/** @type {string} */ key, /** @type {Map<string, string>} */ headers) {
+  #get(/** @type {string} */ key, /** @type {Map<string, string>} */ headers, /** @type {boolean} */ isOwn) {
     const object = this.#table.find(key);
     if (!object) return s3Error(404, "NoSuchKey", "the object does not exist");
     if (headers.get("if-none-match")?.replace(/^W\//, "") === object.etag) return s3Reply(304, "", object.etag);
-    // The next commit would break a stream of the head.
-    return s3Reply(200, key.endsWith("/head") ? this.#table.read(object) : this.#table.open(object), object.etag);
+    // The next commit would break a stream of the head, and the home's replica would buffer one.
+    return s3Reply(
+      200,
+      isOwn || key.endsWith("/head") ? this.#table.read(object) : this.#table.open(object),
+      object.etag,
+    );
   }
 
   #put(/** @type {string} */ key, /** @type {Map<string, string>} */ headers, /** @type {Uint8Array} */ body) {
-    const etag = this.#table.find(key)?.etag;
-    const isChanged = headers.has("if-match") && headers.get("if-match") !== etag;
-    if (isChanged || (headers.has("if-none-match") && etag)) {
+    const object = this.#table.find(key);
+    const isChanged = headers.has("if-match") && headers.get("if-match") !== object?.etag;
+    // This saves the writer a round trip of its turn.
+    if (isChanged && object && key.endsWith("/head")) return s3Reply(412, this.#table.read(object), object.etag);
+    if (isChanged || (headers.has("if-none-match") && object)) {
       return s3Error(412, "PreconditionFailed", "the condition does not hold");
     }
     return s3Reply(200, "", this.#table.put(key, body));
   }
+}
+
+export function isS3Request(/** @type {Request} */ { url }) {
+  return new URL(url).pathname.split("/")[1] === BUCKET;
 }
 
 export function s3Error(/** @type {number} */ status, /** @type {string} */ code, /** @type {string} */ message) {

@@ -4,8 +4,8 @@
 export const BUCKET = "dayfly-log";
 /** Requests to this origin go to the home's storage, and never to the network. */
 export const LOG_ORIGIN = "https://log.invalid";
-/** An isolate has 128 MB for the home, an isolate replica, a snapshot and the application. */
-const MIB_MAX = { DAYFLY_STORE_MIB: 8, DAYFLY_IDEMPOTENCY_MIB: 2 };
+/** An isolate has 128 MB for the home, the requests in progress and the application. */
+const MIB_MAX = { DAYFLY_STORE_MIB: 24, DAYFLY_IDEMPOTENCY_MIB: 2 };
 const DEFAULTS = { ...MIB_MAX, DAYFLY_CLUSTER: "main", DAYFLY_WATCHES: 1000 };
 const FIXED = {
   DAYFLY_BROKER: `s3://${BUCKET}`,

@@ -9,6 +9,8 @@ const ACCESS_KEY_ID = "dayfly";
 /** S3 allows the same difference between the clocks. */
 const SKEW_MAX_MS = 15 * 60_000;
 const BODY_HASH = "x-amz-content-sha256";
+/** The base path that the Worker has removed from the URL, which the signature covers. */
+export const BASE_PATH_HEADER = "dayfly-base-path";
 const AUTHORIZATION =
   /^AWS4-HMAC-SHA256 Credential=([^/]+)\/(\d{8})\/([\w-]+)\/s3\/aws4_request, ?SignedHeaders=([\w-]+(?:;[\w-]+)*), ?Signature=([\da-f]{64})$/;
 
@@ -22,7 +24,15 @@ export async function checkSignature(/** @type {Request} */ { method, url, heade
   // The signer adds the host and the date, so a signature that omits any of the three fails.
   const signed = Object.fromEntries([...names.split(";"), BODY_HASH].map((name) => [name, headers.get(name) ?? ""]));
   const scope = { accessKeyId, secretAccessKey: secret, service: "s3", region, datetime };
-  const expected = await new AwsV4Signer({ ...scope, method, url, headers: signed, allHeaders: true }).signature();
+  const sent = new URL(url);
+  sent.pathname = (headers.get(BASE_PATH_HEADER) ?? "") + sent.pathname;
+  const expected = await new AwsV4Signer({
+    ...scope,
+    method,
+    url: sent.href,
+    headers: signed,
+    allHeaders: true,
+  }).signature();
   if (datetime.startsWith(day) && timingSafeEqual(Buffer.from(expected), Buffer.from(signature))) return undefined;
   return s3Error(403, "SignatureDoesNotMatch", "the secret access key must be the Worker's DAYFLY_S3_SECRET");
 }

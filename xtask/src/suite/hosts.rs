@@ -27,8 +27,13 @@ use crate::workspace::Workspace;
 use crate::{command, debian, embedded, host_component, object_stores, packages, pyjwt, quick_build, templates};
 
 /// The client suites that run only with `--all`.
-const NIGHTLY_SUITES: [ClientSuite; 4] =
-    [ClientSuite::LambdaNodes, ClientSuite::Runtimes, ClientSuite::Outage, ClientSuite::Schemathesis];
+const NIGHTLY_SUITES: [ClientSuite; 5] = [
+    ClientSuite::LambdaNodes,
+    ClientSuite::Runtimes,
+    ClientSuite::Vitest,
+    ClientSuite::Outage,
+    ClientSuite::Schemathesis,
+];
 
 pub(super) struct OtherHosts<'a> {
     workspace: &'a Workspace,

@@ -27,7 +27,7 @@ pub(super) enum Need {
 
 /// The needs of each job, by the start of its label. The first match applies, and a job without
 /// one needs nothing.
-const NEEDS: [(&str, &[Need]); 32] = [
+const NEEDS: [(&str, &[Need]); 33] = [
     ("broker-tests", &[Program]),
     ("clients-alerts", &[]),
     ("clients-embedded", &[Broker, Program, Embedded]),
@@ -35,6 +35,7 @@ const NEEDS: [(&str, &[Need]); 32] = [
     ("clients-outage", &[BrokerNodes, Program]),
     ("clients-runtimes", &[Broker, Program, Embedded]),
     ("clients-schemathesis", &[Program]),
+    ("clients-vitest", &[Program, Embedded]),
     ("clients-web", &[Broker, Program, Lambda, Spin]),
     ("clients-workers", &[Broker, Program, Embedded, Lambda]),
     ("clients-", &[Broker, Program]),

@@ -5,37 +5,8 @@ import { randomUUID } from "node:crypto";
 import { request } from "node:http";
 import { test } from "node:test";
 import { eventually } from "../../../../clients/js/test/servers.js";
-import { awaitLocalReads, fill, times } from "./fixtures.js";
+import { awaitLocalReads, times } from "./fixtures.js";
 import { deploy, OPEN } from "./workerd.js";
-
-for (const valueBytes of [16, 20_000]) {
-  test(`a store that is full of ${valueBytes}-byte values fits an isolate during a snapshot`, async (t) => {
-    // One isolate has both the home and an isolate replica.
-    const { home, edge, restart } = await deploy(t, { vars: { ...OPEN, REPLICA: true } });
-    const { count, error } = await fill((batch) => home.run("db", "batch", batch), valueBytes);
-    assert.match(error.message, /store_full/);
-    const snapshot = async () => assert.equal((await fetch(`${home.url}/v1/snapshot`, { method: "POST" })).status, 204);
-    await snapshot();
-    // A load needs the most memory when the log is long.
-    const [{ type, key }] = (await home.run("db", "keyPage", { limit: 1 })).keys;
-    for (let n = 0; n < 180; n++) await home.run("call", type, key, "set", String(n).padEnd(valueBytes));
-    await restart();
-    for (let round = 0; round < 2; round++) {
-      await awaitLocalReads(home);
-      await snapshot();
-    }
-    assert.ok((await home.run("counts")).rowBytesMax < 2e6);
-    // WebAssembly memory never shrinks. JavaScript holds an upload, and a download twice.
-    const [wasmBytes, { objectBytesMax }] = [await home.run("wasmBytes"), await home.run("inspect")];
-    t.diagnostic(`${count} keys, ${wasmBytes} bytes of WebAssembly memory, a snapshot of ${objectBytesMax} bytes`);
-    assert.ok(wasmBytes + 3 * objectBytesMax < 110e6);
-
-    await restart();
-    await awaitLocalReads(edge);
-    assert.equal(await edge.run("db", "count", {}), count);
-    assert.equal(await edge.run("db", "count", {}, { fresh: true }), count);
-  });
-}
 
 test("the requests and rows that Cloudflare bills", async (t) => {
   const { home, edge } = await deploy(t, { vars: { DAYFLY_MAX_STALENESS_MS: 600_000 } });

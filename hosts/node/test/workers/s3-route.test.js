@@ -4,8 +4,9 @@ import { once } from "node:events";
 import { request } from "node:http";
 import { dirname, join } from "node:path";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { AwsV4Signer } from "aws4fetch";
-import { dayfly, eventually, setting, start } from "../../../../clients/js/test/servers.js";
+import { dayfly, eventually, serve, setting, start } from "../../../../clients/js/test/servers.js";
 import { Dayfly } from "../../generated/client/src/index.js";
 import { checkSignature } from "../../workers/signature.js";
 import { fill, times } from "./fixtures.js";
@@ -68,6 +69,58 @@ test("a Worker, a Lambda function and a node agree on one counter", async (t) =>
   const healthy = await command("doctor", ...toFlags(settings));
   assert.equal(healthy.code, 0, healthy.output);
   assert.match((await command("doctor", ...toFlags({ ...settings, cluster: "other" }))).output, /the cluster main/);
+});
+
+/** Delays each request by a round trip, and counts the round trips that do not overlap. */
+async function distantLink(t, url) {
+  const link = { roundTrips: 0 };
+  let inFlight = 0;
+  link.url = await serve(t, async (near, response) => {
+    if (inFlight++ === 0) link.roundTrips++;
+    await sleep(40);
+    const far = request(url + near.url, { method: near.method, headers: near.headers }, async (reply) => {
+      await sleep(40);
+      inFlight--;
+      reply.pipe(response.writeHead(reply.statusCode, reply.headers));
+    });
+    near.pipe(far.on("error", () => response.destroy()));
+  });
+  return link;
+}
+
+test("a distant node's write takes at most five round trips beside a busy Worker", async (t) => {
+  const { edge } = await deploy(t, { vars: { DAYFLY_S3_SECRET: SECRET, BASE_PATH: "/db" } });
+  const link = await distantLink(t, edge.url);
+  const orders = new Dayfly((await dayfly(t, ["node", ...toFlags(joinSettings(`${link.url}/db`))])).url).gcounter(
+    "orders",
+  );
+  await orders.increment();
+  const visits = [];
+  const visitors = setInterval(() => visits.push(edge.run("increment", "visits")), 10);
+  const counts = [];
+  try {
+    for (const pauseMs of [0, 0, 0, 300, 1500, 0, 0, 3000, 100, 0]) {
+      await sleep(pauseMs);
+      const before = link.roundTrips;
+      await orders.increment();
+      counts.push(link.roundTrips - before);
+    }
+  } finally {
+    clearInterval(visitors);
+  }
+  t.diagnostic(`round trips: ${counts}`);
+  assert.ok(Math.max(...counts) <= 5);
+  assert.equal(Math.max(...(await Promise.all(visits))), visits.length);
+  assert.equal(await edge.run("get", "orders"), 11);
+});
+
+test("a writer that abandons its turn holds up the home only briefly", async (t) => {
+  const { edge } = await deploy(t, { vars });
+  await edge.run("increment", "n");
+  const signed = await sign(`${edge.url}/dayfly-log/main/head`, { body: "old", headers: { "if-match": '"old"' } });
+  const lost = await fetch(signed.url, signed);
+  assert.deepEqual([lost.status, (await lost.text()).slice(0, 12)], [412, "dayfly-log-1"]);
+  assert.equal(await edge.run("increment", "n"), 2);
 });
 
 test("a node with a larger store cannot overfill the home", async (t) => {
