@@ -9,7 +9,7 @@ import httpx
 import pytest
 from httpx import Response
 
-from dayfly import AsyncClient, Client, OutcomeUnknown, Refused
+from dayfly import AsyncClient, Client, OutcomeUnknown, Refused, SessionLost
 
 
 class Script:
@@ -86,6 +86,17 @@ def test_retries_end_with_the_invocation_and_the_error_does_not_contradict_itsel
         script.counter.increment()
     assert "nothing was applied" not in str(raised.value)
     assert len(script.requests) == 2
+
+
+def test_a_final_not_yet_ends_the_wait_for_the_session_at_once() -> None:
+    lost = Response(503, json={"error": {"code": "not_yet", "message": "gone"}}, headers={"dayfly-final": "true"})
+    token = "01" + "ab" * 16 + "07"
+    script = Script(lost, ok())
+    script.db.session.join(token)
+    with pytest.raises(SessionLost):
+        script.counter.get()
+    script.counter.get()
+    assert script.sent("dayfly-after") == [token, None]
 
 
 def test_a_decrement_waits_for_rights_and_not_for_stock() -> None:

@@ -61,7 +61,7 @@ impl HostRuntime {
         }
         open.charge = match self.requests.budget.admit(&open.request, open.is_watch()) {
             Ok(charge) => charge,
-            Err(error) => return Some(open.with_cors(error.into()).into_wit(id)),
+            Err(error) => return Some(open.with_cors(self.as_replica(error)).into_wit(id)),
         };
         self.requests.open.insert(id, open);
         if caller == Caller::Trusted {
@@ -281,13 +281,16 @@ impl HostRuntime {
             return self.respond_as_replica(id, error);
         }
         // Only the store can keep the write until the broker is back.
-        let response = PlainResponse::from(error).with([("dayfly-replica", &self.name)]);
-        self.emit_after_save(HeldOutput::Response(id, None, response));
+        self.emit_after_save(HeldOutput::Response(id, None, self.as_replica(error)));
     }
 
     /// Responds with an error that names this replica.
     pub(crate) fn respond_as_replica(&mut self, id: u32, error: HostError) {
-        self.respond(id, PlainResponse::from(error).with([("dayfly-replica", &self.name)]));
+        self.respond(id, self.as_replica(error));
+    }
+
+    fn as_replica(&self, error: HostError) -> PlainResponse {
+        PlainResponse::from(error).with([("dayfly-replica", &self.name)])
     }
 
     pub(crate) fn respond(&mut self, id: u32, response: impl Into<PlainResponse>) {

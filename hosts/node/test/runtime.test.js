@@ -41,6 +41,38 @@ test("concurrent writes share a frame, and a cancelled one is not applied", () =
   assert.deepEqual([writes[0].status, writes[99].json.value, count(host, "send")], [undefined, 99, 1]);
 });
 
+test("a poll returns a bounded amount of responses and events", () => {
+  const host = new VirtualHost();
+  const set = "/v1/data/gset/large";
+  const add = (n) => ({ body: { add: [String(n).padEnd(50_000)] } });
+  for (let n = 0; n < 10; n++) host.send(set, add(n));
+  const streams = Array.from({ length: 40 }, () => host.begin(set, STREAM));
+  const reads = Array.from({ length: 40 }, () => host.begin(set, { caller: "network" }));
+  const writes = Array.from({ length: 20 }, (_, n) => host.begin(set, add(10 + n)));
+  const { poll } = host.runtime;
+  const sizes = [];
+  const measured = () => {
+    const turn = poll();
+    sizes.push(JSON.stringify(turn.commands).length);
+    return turn;
+  };
+  host.runtime = { ...host.runtime, poll: measured };
+  host.run(10_000);
+  assert.ok([...streams, ...reads, ...writes].every(({ status }) => status === 200));
+  assert.equal(writes.at(-1).json.value.length, 30);
+  assert.ok(Math.max(...sizes) < 3e6 && sizes.reduce((sum, size) => sum + size) > 60e6);
+});
+
+test("large bodies in progress are bounded, and leave room for small ones", () => {
+  const host = new VirtualHost({ "store-mib": "1" });
+  const large = { body: { set: "x".repeat(50_000) } };
+  const writes = Array.from({ length: 100 }, () => host.begin("/v1/data/lwwregister/r", large));
+  assert.deepEqual([writes[80].status, writes[99].json.error.code], [undefined, "busy"]);
+  assert.equal(host.send(COUNTER, INCREMENT).status, 200);
+  host.run(1000);
+  assert.equal(host.send("/v1/data/lwwregister/r", large).status, 200);
+});
+
 test("bounded counters and triggers work without a broker", () => {
   const host = new VirtualHost();
   host.send(STOCK, { body: { increment: 2 } });

@@ -1,4 +1,4 @@
-//! Fuzzes the head of a bucket's log. The input gets a valid hash, so that its content is decoded.
+//! Fuzzes the objects of a bucket's log. The input gets a valid hash, so that its content is decoded.
 
 #![no_main]
 // The modules are included by path, so that fuzzing does not build the driver.
@@ -8,6 +8,8 @@
 mod format;
 #[path = "../../../../crates/bucket-log/src/head.rs"]
 mod head;
+#[path = "../../../../crates/bucket-log/src/home.rs"]
+mod home;
 
 use head::Head;
 use libfuzzer_sys::fuzz_target;
@@ -20,4 +22,5 @@ fuzz_target!(|content: &[u8]| {
         assert!(head.keys().all(|key| !head.is_garbage(&key)));
         assert_eq!(Head::decode(&head.encode()), Ok(head));
     }
+    assert_eq!(format::decode(&object), format::decode_list(object));
 });
