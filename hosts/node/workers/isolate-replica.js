@@ -1,6 +1,6 @@
 import { env, waitUntil } from "cloudflare:workers";
-import { Host } from "./host.js";
 import { finalReply } from "./failures.js";
+import { Host } from "./host.js";
 import { freeBytes } from "./isolate-memory.js";
 import { LOADING_READ, trustedCall } from "./messages.js";
 import { realNow, startTimer } from "./real-time.js";
