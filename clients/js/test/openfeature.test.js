@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { OpenFeature, ProviderEvents } from "@openfeature/server-sdk";
 import { Dayfly } from "dayfly";
 import { DayflyProvider } from "dayfly/openfeature";
@@ -149,10 +150,13 @@ test("a provider that the server rejects", async (t) => {
   await new Dayfly(url, { ...LONG_TIMEOUTS, token: valid }).lwwregister("flags/sale").set(true);
   t.mock.method(console, "warn", () => {});
   t.after(() => OpenFeature.close());
-  const use = (url, token, watch) =>
-    OpenFeature.setProviderAndWait(new DayflyProvider(new Dayfly(url, { ...LONG_TIMEOUTS, token }), { watch }));
-  const flags = OpenFeature.getClient();
   const website = await serve(t, (_, response) => response.end("<html>"));
+  function use(url, token, watch) {
+    // The client retries an unexpected response until its deadline.
+    const db = new Dayfly(url, { ...LONG_TIMEOUTS, token, ...(url === website && { deadlineMs: 5000 }) });
+    return OpenFeature.setProviderAndWait(new DayflyProvider(db, { watch }));
+  }
+  const flags = OpenFeature.getClient();
 
   await t.test("starts without a watch while the database is overloaded or bootstrapping", async () => {
     const headers = { "dayfly-replica": "a", "dayfly-complete": "false" };
@@ -160,6 +164,26 @@ test("a provider that the server rejects", async (t) => {
       const db = new Dayfly(await serve(t, (_, response) => response.writeHead(status, headers).end('{"keys":[]}')));
       await OpenFeature.setProviderAndWait(new DayflyProvider(db, { watch: false, deadlineMs: 1000 }));
       assert.equal(flags.providerStatus, "READY");
+    }
+  });
+
+  await t.test("takes its status from the latest request, whichever ends last", async () => {
+    const release = [];
+    let token = valid;
+    await use(url, () => token, false);
+    for (const [early, late, status] of [
+      ["wrong", valid, "READY"],
+      [valid, "wrong", "ERROR"],
+    ]) {
+      token = new Promise((resolve) => release.push(() => resolve(early)));
+      const overtaken = flags.getBooleanValue("sale", false);
+      await sleep(0);
+      token = late;
+      await flags.getBooleanValue("sale", false);
+      token = early;
+      release.pop()();
+      await overtaken;
+      assert.equal(flags.providerStatus, status);
     }
   });
 

@@ -180,6 +180,34 @@ def test_a_wrong_server_is_not_an_outage(flags: OpenFeatureClient, status: int, 
     assert flags.get_provider_status() == ProviderStatus[expected]
 
 
+@pytest.mark.parametrize(("is_early_valid", "expected"), [(False, "READY"), (True, "ERROR")])
+def test_the_latest_request_sets_the_status(
+    guarded_url: str, flags: OpenFeatureClient, is_early_valid: bool, expected: str
+) -> None:
+    valid = make_token("--may", "read")
+    early, late = (valid, "wrong") if is_early_valid else ("wrong", valid)
+    current, started, overtaken = valid, threading.Event(), threading.Event()
+
+    def token() -> str:
+        if threading.current_thread() is not slow:
+            return current
+        started.set()
+        overtaken.wait(TEST_TIMEOUT)
+        return early
+
+    slow = threading.Thread(target=flags.get_boolean_value, args=("sale", False))
+    with Client(guarded_url, token=token, deadline=TEST_TIMEOUT) as db:
+        api.set_provider_and_wait(DayflyProvider(db, watch=False))
+        slow.start()
+        assert started.wait(TEST_TIMEOUT)
+        current = late
+        flags.get_boolean_value("sale", False)
+        overtaken.set()
+        slow.join()
+        assert flags.get_provider_status() == ProviderStatus[expected]
+        api.shutdown()
+
+
 @pytest.mark.parametrize("watch", [True, False])
 def test_a_later_rejection_is_an_error_until_it_ends(guarded_url: str, flags: OpenFeatureClient, watch: bool) -> None:
     def shows(reason: Reason, status: ProviderStatus) -> bool:

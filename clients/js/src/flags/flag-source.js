@@ -30,6 +30,9 @@ export class FlagSource {
   #stop;
   /** @type {FlagStatus} */
   #status = "ready";
+  /** Requests are numbered as they start, so that a slow one cannot override a later one's status. */
+  #requests = 0;
+  #statusRequest = 0;
   /** @type {Map<string, string | undefined> | undefined} The text of each flag, by its name. */
   #listed;
   /** @type {Map<string, string | undefined>} The results of the reads since that listing. */
@@ -93,35 +96,39 @@ export class FlagSource {
   async get(/** @type {string} */ name) {
     const verified = this.#verified;
     if (this.#isLive && (verified?.has(name) ?? true)) return { text: this.#listed?.get(name), isStale: false };
+    const request = ++this.#requests;
     try {
       const keys = FLAG_TYPES.map((type) => ({ type, key: this.#prefix + name }));
       const { values } = await this.#db.read(keys, urgent(this.#read));
-      return { text: this.#noteRead(name, toText(values), verified), isStale: false };
+      const text = toText(values);
+      this.#noteRead(name, text, verified);
+      this.#setStatus(request, "ready");
+      return { text, isStale: false };
     } catch (error) {
-      if (concernsAllFlags(error)) this.#noteFailure(error);
+      if (concernsAllFlags(error)) this.#noteFailure(request, error);
       const text = this.#lastRead.has(name) ? this.#lastRead.get(name) : this.#listed?.get(name);
       if (text === undefined) throw error;
       return { text, isStale: true };
     }
   }
 
-  /** @type {(name: string, text: string | undefined, verified: Set<string> | undefined) => string | undefined} */
+  /** @type {(name: string, text: string | undefined, verified: Set<string> | undefined) => void} */
   #noteRead(name, text, verified) {
     const listed = this.#listed?.get(name);
     if (text === listed) this.#lastRead.delete(name);
     else this.#lastRead.set(name, text);
     if (text === listed && text !== undefined) verified?.add(name);
-    this.#setStatus("ready");
-    return text;
   }
 
   /** An outage passes by itself. A rejection needs an operator, so it is an error even with known flags. */
-  #noteFailure(/** @type {any} */ error) {
+  #noteFailure(/** @type {number} */ request, /** @type {any} */ error) {
     const knowsFlags = this.#listed !== undefined || this.#lastRead.size > 0;
-    this.#setStatus(isOutage(error) && knowsFlags ? "stale" : "error", error.message);
+    this.#setStatus(request, isOutage(error) && knowsFlags ? "stale" : "error", error.message);
   }
 
-  #setStatus(/** @type {FlagStatus} */ status, message = "") {
+  #setStatus(/** @type {number} */ request, /** @type {FlagStatus} */ status, message = "") {
+    if (request < this.#statusRequest) return;
+    this.#statusRequest = request;
     const before = this.#status;
     this.#status = status;
     if (status !== before) this.#listener.status(status, message);
@@ -136,9 +143,10 @@ export class FlagSource {
       if (isRejected && !hasWarned)
         console.warn(`dayfly: cannot watch feature flags, and will poll: ${failure.message}`);
       hasWarned ||= isRejected;
+      const request = ++this.#requests;
       await this.#list(signal).then(
-        (entries) => this.#update(entries),
-        (error) => isShutdown(error) || this.#noteFailure(error),
+        (entries) => this.#update(request, entries),
+        (error) => isShutdown(error) || this.#noteFailure(request, error),
       );
       await sleep(isOutage(failure) ? RECOVERY_MS : POLL_MS, signal);
     }
@@ -153,7 +161,7 @@ export class FlagSource {
     )) {
       if (next) return true;
       this.#isLive = mayServeWatch;
-      this.#update(values);
+      this.#update(++this.#requests, values);
     }
     // The provider or the database was closed.
     if (!signal.aborted) this.#isLive = false;
@@ -173,11 +181,11 @@ export class FlagSource {
     return entries;
   }
 
-  #update(/** @type {import("../../index.js").Entry[]} */ entries) {
+  #update(/** @type {number} */ request, /** @type {import("../../index.js").Entry[]} */ entries) {
     const [before, after] = [this.#listed ?? new Map(), this.#texts(entries)];
     this.#listed = after;
     this.#lastRead.clear();
-    this.#setStatus("ready");
+    this.#setStatus(request, "ready");
     const names = [...new Set([...before.keys(), ...after.keys()])].filter((it) => before.get(it) !== after.get(it));
     if (names.length > 0) this.#listener.changed(names);
   }

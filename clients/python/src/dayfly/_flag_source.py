@@ -4,6 +4,7 @@ The JavaScript client has the same rules in `flag-source.js`.
 """
 
 import copy
+import itertools
 import logging
 import os
 import threading
@@ -48,6 +49,9 @@ class FlagSource:
         self._requester = replace(client._requester, is_lenient=True).with_fresh(fresh)
         self._watcher = _impatient(client)
         self._status: FlagStatus = "ready"
+        # Requests are numbered as they start, so that a slow one cannot override a later one's status.
+        self._requests = itertools.count(1)
+        self._status_request = 0
         # The error that fails the initialization.
         self.failure: Exception | None = None
         # The text of each flag by its name, and the reads since then that differed from it.
@@ -99,12 +103,13 @@ class FlagSource:
         listed, verified = self._listed or {}, self._verified
         if self._live_pid == os.getpid() and (verified is None or name in verified):
             return StoredFlag(listed.get(name))
+        request = next(self._requests)
         try:
             text = self._read(name)
         except DayflyError as error:
             # These errors are due to one flag's name or size.
             if error.code not in ("bad_key", "answer_too_large"):
-                self._note_failure(error)
+                self._note_failure(request, error)
             if (text := self._last_read.get(name, listed.get(name))) is None:
                 raise
             return StoredFlag(text, is_stale=True)
@@ -114,7 +119,7 @@ class FlagSource:
             self._last_read.pop(name, None)
             if text is not None and verified is not None:
                 verified.add(name)
-        self._set_status("ready")
+        self._set_status(request, "ready")
         return StoredFlag(text)
 
     def _read(self, name: str) -> str | None:
@@ -126,14 +131,17 @@ class FlagSource:
     def _note_write(self) -> None:
         self._verified = set()
 
-    def _note_failure(self, error: Exception) -> None:
+    def _note_failure(self, request: int, error: Exception) -> None:
         """An outage passes by itself. A rejection needs an operator, so it is an error even with known flags."""
         knows_flags = self._listed is not None or bool(self._last_read)
         if not self._client._mode.is_closed:
-            self._set_status("stale" if _is_outage(error) and knows_flags else "error", str(error))
+            self._set_status(request, "stale" if _is_outage(error) and knows_flags else "error", str(error))
 
-    def _set_status(self, status: FlagStatus, message: str | None = None) -> None:
+    def _set_status(self, request: int, status: FlagStatus, message: str | None = None) -> None:
         with LOCK:
+            if request < self._status_request:
+                return
+            self._status_request = request
             before, self._status = self._status, status
             self.failure = None if status == "ready" else self.failure
         if status != before:
@@ -164,10 +172,11 @@ class FlagSource:
             if stopped.is_set():
                 return
             self._live_pid = None
+            request = next(self._requests)
             try:
-                self._update(self._list())
+                self._update(request, self._list())
             except Exception as error:
-                self._note_failure(error)
+                self._note_failure(request, error)
             stopped.wait(pause)
 
     def _follow(self, stopped: threading.Event) -> None:
@@ -178,17 +187,17 @@ class FlagSource:
             for page in self._watch:
                 if page.next:
                     return
-                self._update(page.items)
+                self._update(next(self._requests), page.items)
                 self._live_pid = os.getpid() if self._may_serve_watch and not stopped.is_set() else None
 
     def _list(self) -> list[Item]:
         request = Request("GET", "/v1/data", {"prefix": self._prefix, "limit": 1000}, is_urgent=True)
         return list(self._watcher._mode.iterate(self._watcher._pages(False, request, "values", to_item)))
 
-    def _update(self, items: Iterable[Item]) -> None:
+    def _update(self, request: int, items: Iterable[Item]) -> None:
         before, after = self._listed or {}, self._texts(items)
         self._listed, self._last_read = after, {}
-        self._set_status("ready")
+        self._set_status(request, "ready")
         if names := {name for name, _ in before.items() ^ after.items()}:
             self._listener.changed(sorted(names))
 
