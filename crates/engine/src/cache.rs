@@ -16,11 +16,15 @@ use wasmtime::component::Component;
 /// cleans them up.
 const MAX_AGE: Duration = Duration::from_secs(30 * 24 * 3_600);
 
-/// Returns `$XDG_CACHE_HOME/dayfly` or `~/.cache/dayfly`, provided that only the current user can
-/// write to it. Its contents are executed as native code.
+/// Returns `$XDG_CACHE_HOME/dayfly` or `~/.cache/dayfly`, or on Windows `%LOCALAPPDATA%\dayfly`,
+/// provided that only the current user can write to it. Its contents are executed as native code.
 pub(crate) fn user_cache_directory() -> Option<PathBuf> {
     let absolute = |variable| env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
-    let caches = absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache")))?;
+    let caches = if cfg!(windows) {
+        absolute("LOCALAPPDATA")?
+    } else {
+        absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache")))?
+    };
     let directory = caches.join("dayfly");
     make_private(&directory).ok()?;
     is_private(&directory).then_some(directory)
@@ -41,15 +45,15 @@ fn is_private(directory: &Path) -> bool {
         .is_ok_and(|found| found.is_dir() && found.uid() == user && found.mode() & WRITABLE_BY_OTHERS == 0)
 }
 
-/// Disables the cache on platforms where directory permissions cannot be checked.
-#[cfg(not(unix))]
-fn make_private(_: &Path) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
+#[cfg(windows)]
+fn make_private(directory: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).create(directory)
 }
 
-#[cfg(not(unix))]
-fn is_private(_: &Path) -> bool {
-    false
+/// The directory inherits the access rights of the user's profile.
+#[cfg(windows)]
+fn is_private(directory: &Path) -> bool {
+    directory.is_dir()
 }
 
 /// Loads a component's machine code from the cache, or calls `compile` and caches the result.

@@ -2,12 +2,13 @@
 //
 // Node has no file locks. Instead, each holder listens on a Unix socket in the directory, which the
 // kernel closes when the process dies. It then connects to the sockets of the others, so of two
-// replicas that start together, at least one sees the other.
+// replicas that start together, at least one sees the other. On Windows, the socket is a named pipe,
+// and an empty file of the same name stands for it in the directory.
 
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { rmSync } from "node:fs";
-import { readdir, rename, rm, symlink } from "node:fs/promises";
+import { readdir, rename, rm, symlink, writeFile } from "node:fs/promises";
 import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -20,13 +21,14 @@ const DIRECTORY_BYTES_MAX = 68;
 /** Replicas that start together may both give way, so each tries again after a random pause. */
 const ATTEMPTS = 12;
 const PAUSE_MAX_MS = 150;
+const IS_WINDOWS = process.platform === "win32";
 
 /** How file systems without sockets, such as FAT and SMB, fail. */
 const UNSUPPORTED = ["ENOTSUP", "EOPNOTSUPP", "ENOSYS", "EPERM", "EINVAL"];
 
 /** Returns whether `lockDirectory` failed because the directory cannot hold a socket. */
 export function isUnsupported(/** @type {any} */ error) {
-  return process.platform === "win32" || UNSUPPORTED.includes(error.code);
+  return UNSUPPORTED.includes(error.code);
 }
 
 /**
@@ -65,16 +67,20 @@ export function lockDirectory(directory, isShared) {
   });
 }
 
-/** The socket is renamed once it listens, because other replicas delete those that do not. */
+function socketPath(/** @type {string} */ directory, /** @type {string} */ name) {
+  return IS_WINDOWS ? `\\\\.\\pipe\\${name}` : join(directory, name);
+}
+
+/** The name appears only once the socket listens, because other replicas delete those that do not. */
 async function listen(/** @type {string} */ directory, /** @type {string} */ name) {
-  const path = join(directory, `.dayfly-new-${randomId()}`);
+  const path = socketPath(directory, IS_WINDOWS ? name : `.dayfly-new-${randomId()}`);
   const server = createServer((socket) => socket.destroy()).unref();
   // A failure to accept a connection does not affect the lock.
   server.on("error", () => {});
   try {
     // Without `exclusive`, a worker of `node:cluster` would have its primary process listen.
-    await once(server.listen({ path, exclusive: true, writableAll: true }), "listening");
-    await rename(path, join(directory, name));
+    await once(server.listen({ path, exclusive: true, writableAll: !IS_WINDOWS }), "listening");
+    await (IS_WINDOWS ? writeFile(join(directory, name), "") : rename(path, join(directory, name)));
     return server;
   } catch (error) {
     server.close();
@@ -92,8 +98,8 @@ async function findHolder(directory, own, isShared) {
   for (const name of await readdir(directory)) {
     const [, mode, pid] = SOCKET.exec(name) ?? [];
     if (!mode || name === own) continue;
-    const path = join(directory, name);
-    if (!(await isListening(path))) await rm(path, { force: true }).catch(() => {});
+    const isAlive = await isListening(socketPath(directory, name));
+    if (!isAlive) await rm(join(directory, name), { force: true }).catch(() => {});
     else if (!isShared || mode !== "shared") return pid;
   }
 }
@@ -118,7 +124,7 @@ async function isListening(/** @type {string} */ path) {
  * @param {(path: string) => Promise<T>} action
  */
 async function withShortPath(directory, action) {
-  if (Buffer.byteLength(directory) <= DIRECTORY_BYTES_MAX) return action(directory);
+  if (IS_WINDOWS || Buffer.byteLength(directory) <= DIRECTORY_BYTES_MAX) return action(directory);
   const name = `dayfly-${randomId()}`;
   const link = Buffer.byteLength(join(tmpdir(), name)) <= DIRECTORY_BYTES_MAX ? join(tmpdir(), name) : `/tmp/${name}`;
   await symlink(directory, link);

@@ -258,7 +258,7 @@ impl PartDirectory {
         }
         File::create(self.path().join(COMMIT))?.sync_all()?;
         // Sync the directory too, so that the new file names are durable before the renames begin.
-        File::open(self.path())?.sync_all()?;
+        file::sync_directory(self.path())?;
         finish(self.path())?;
         for (name, hash) in names {
             // Remove any other loaded files with this key. A key has several files if its original
@@ -352,7 +352,7 @@ fn finish(directory: &Path) -> io::Result<()> {
             fs::rename(&temporary, name.within(directory, PART))?;
         }
     }
-    File::open(directory)?.sync_all()?;
+    file::sync_directory(directory)?;
     fs::remove_file(commit)
 }
 

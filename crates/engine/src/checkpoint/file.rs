@@ -20,6 +20,7 @@ pub(super) const TEMPORARY: &str = "torn";
 const KEY_LEN_MAX: usize = 64;
 /// Above this number of files, the whole file system is synced once instead of each file
 /// separately.
+#[cfg(target_os = "linux")]
 const FLUSHED_SINGLY_MAX: usize = 16;
 
 /// SHA-256 of a part's contents, used to identify the part and to detect corruption.
@@ -92,31 +93,30 @@ pub(super) fn exists_with_size(path: &Path, part: &Part) -> bool {
 }
 
 /// Writes part files and syncs them to disk. After an error, some of the files may exist.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 pub(super) fn write_all(directory: &Path, files: &[(PathBuf, &Part, Hash)]) -> io::Result<()> {
-    let together = files.len() > FLUSHED_SINGLY_MAX;
-    // Open the directory first, because `syncfs` only reports write errors that occur after the
-    // open.
-    let opened = File::open(directory)?;
-    files.iter().try_for_each(|(path, part, hash)| write(path, part, hash, !together))?;
-    if together { flush_together(&opened, files) } else { Ok(()) }
+    #[cfg(target_os = "linux")]
+    if files.len() > FLUSHED_SINGLY_MAX {
+        // Open the directory first, because `syncfs` only reports write errors that occur after the
+        // open.
+        let opened = File::open(directory)?;
+        files.iter().try_for_each(|(path, part, hash)| write(path, part, hash).map(drop))?;
+        return Ok(rustix::fs::syncfs(opened)?);
+    }
+    files.iter().try_for_each(|(path, part, hash)| write(path, part, hash)?.sync_all())
 }
 
-fn write(path: &Path, part: &Part, hash: &Hash, flush: bool) -> io::Result<()> {
+fn write(path: &Path, part: &Part, hash: &Hash) -> io::Result<File> {
     // Unlink any leftover file instead of truncating it, since it may be a hard link into another
     // directory.
     let _ = fs::remove_file(path);
     let mut file = File::create_new(path)?;
     file.write_all(&[MAGIC, hash, &part.chunk].concat())?;
-    if flush { file.sync_all() } else { Ok(()) }
+    Ok(file)
 }
 
-/// Syncs the whole file system that contains the directory.
-#[cfg(target_os = "linux")]
-fn flush_together(directory: &File, _: &[(PathBuf, &Part, Hash)]) -> io::Result<()> {
-    Ok(rustix::fs::syncfs(directory)?)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn flush_together(_: &File, files: &[(PathBuf, &Part, Hash)]) -> io::Result<()> {
-    files.iter().try_for_each(|(path, ..)| File::open(path)?.sync_all())
+/// Makes the names in a directory durable. Windows has no such call, and NTFS journals them in
+/// order.
+pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
+    if cfg!(windows) { Ok(()) } else { File::open(directory)?.sync_all() }
 }

@@ -56,8 +56,8 @@ impl DirectoryLock {
             Ok(bytes) => LockFileContents::parse(&bytes).ok_or_else(|| {
                 CheckpointError(format!("{} is not a Dayfly lock file: use a different directory", lock_path.display()))
             })?,
-            // The lock file probably does not exist yet. Any other read error is reported when the
-            // file is opened below.
+            // The lock file probably does not exist yet, or Windows denies reading it because it is
+            // locked. Any other read error is reported when the file is opened below.
             Err(_) => LockFileContents { pid: None, name: name_of(path) },
         };
         let file = OpenOptions::new().create(true).truncate(false).write(true).open(&lock_path);

@@ -141,11 +141,8 @@ fn write_bucket(page: &mut Exposition, counts: BucketCounts) {
     }
 }
 
-fn resident_bytes() -> Option<u64> {
-    // Unlike `statm`, `status` reports kB and so does not depend on the page size.
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
+fn resident_bytes() -> Option<usize> {
+    memory_stats::memory_stats().map(|stats| stats.physical_mem)
 }
 
 #[cfg(test)]
@@ -153,9 +150,8 @@ mod tests {
     use super::*;
 
     #[test]
-    #[cfg(target_os = "linux")]
-    fn resident_memory_is_available_on_linux() {
-        assert!(resident_bytes().expect("Linux reports VmRSS") > 100_000);
+    fn resident_memory_is_available() {
+        assert!(resident_bytes().expect("the system reports it") > 100_000);
     }
 
     #[test]

@@ -8,6 +8,13 @@ Transform: AWS::Serverless-2016-10-31
 Description: A Python function whose Dayfly replicas share only a bucket
 
 Parameters:
+  Architecture:
+    Type: String
+    Default: x86_64
+    AllowedValues: [x86_64, arm64]
+    Description: >-
+      CPU architecture. For arm64, build with `cargo xtask package lambda-layer --arm64` and point
+      ContentUri at that zip.
   Cluster:
     Type: String
     Default: main
@@ -33,7 +40,7 @@ Resources:
     Properties:
       LayerName: !Sub "${AWS::StackName}-dayfly"
       ContentUri: ../../../../target/lambda/dayfly-layer-x86_64.zip
-      CompatibleArchitectures: [x86_64]
+      CompatibleArchitectures: [!Ref Architecture]
 
   Function:
     Type: AWS::Serverless::Function
@@ -41,7 +48,7 @@ Resources:
       CodeUri: ../layer/function
       Handler: app.handler
       Runtime: python3.13
-      Architectures: [x86_64]
+      Architectures: [!Ref Architecture]
       Layers: [!Ref Layer]
       # The handler and the replica share this memory.
       MemorySize: 512

@@ -16,6 +16,13 @@ Parameters:
     Type: String
     Default: ""
     Description: The version id of that secret. Set it to deploy a changed secret.
+  Architecture:
+    Type: String
+    Default: x86_64
+    AllowedValues: [x86_64, arm64]
+    Description: >-
+      CPU architecture. For arm64, build with `cargo xtask package lambda-layer --arm64` and point
+      ContentUri at that zip.
   Cluster:
     Type: String
     Default: main
@@ -58,7 +65,7 @@ Resources:
     Properties:
       LayerName: !Sub "${AWS::StackName}-dayfly"
       ContentUri: ../../../../target/lambda/dayfly-layer-x86_64.zip
-      CompatibleArchitectures: [x86_64]
+      CompatibleArchitectures: [!Ref Architecture]
 
   Function:
     Type: AWS::Serverless::Function
@@ -66,7 +73,7 @@ Resources:
       CodeUri: function
       Handler: app.handler
       Runtime: python3.13
-      Architectures: [x86_64]
+      Architectures: [!Ref Architecture]
       Layers: [!Ref Layer]
       # The handler and the replica share this memory.
       MemorySize: 512

@@ -9,10 +9,9 @@ use dayfly_engine::{Limits, Runtime, SystemWorld, default_config};
 
 use crate::commands::binary::run;
 
-/// The command creates the output directory, its output is reproducible, and another process can
-/// run the artifact.
+/// The command creates the output directory, and compiles for x86-64 on every machine.
 #[test]
-fn precompiled_artefact_is_reproducible_and_runs() {
+fn precompiled_artefact_is_reproducible() {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("precompiled");
     let _ = fs::remove_dir_all(&directory);
     let (first, second) = (directory.join("first"), directory.join("second"));
@@ -22,10 +21,17 @@ fn precompiled_artefact_is_reproducible_and_runs() {
     assert!(code == fs::read(second.join(CODE_FILE)).expect("it was written"), "two runs differ");
     assert!(stdout.contains(&code.len().to_string()), "{stdout}");
     assert!(stdout.contains(&Artefact::hash_in(&first).expect("it was written")), "{stdout}");
+}
 
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, for which the code is compiled")]
+fn precompiled_artefact_runs() {
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("precompiled-local");
+    let target = if cfg!(target_arch = "aarch64") { "arm64" } else { "x86_64" };
+    run("", &["precompile", "--target", target, directory.to_str().expect("UTF-8")]).ok();
     // SAFETY: `dayfly precompile` just wrote the artifact, and nothing else writes to this
     // directory.
-    let runtime = unsafe { Runtime::map(&first, Limits { instances: 1, ..Limits::default() }) }.expect("it loads");
+    let runtime = unsafe { Runtime::map(&directory, Limits { instances: 1, ..Limits::default() }) }.expect("it loads");
     let mut instance = runtime.instantiate(SystemWorld).expect("an instance slot is free");
     let mut config = default_config("c");
     config.component_hash = runtime.component_hash().to_owned();

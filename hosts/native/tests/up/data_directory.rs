@@ -56,7 +56,7 @@ fn unprivileged_command(directory: &SharedTempDirectory) -> Command {
 
     const UNPRIVILEGED_ID: u32 = 65_534;
     let built = env!("CARGO_BIN_EXE_dayfly");
-    if fs::metadata("/proc/self").expect("Linux provides /proc/self").uid() != 0 {
+    if fs::metadata(directory.0.path()).expect("the test has created it").uid() != 0 {
         return Command::new(built);
     }
     // Copy the binary, since the unprivileged user may not have access to the build directory.
@@ -176,6 +176,7 @@ fn limit_file_size(cluster: &UpTestCluster, bytes: &str) {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, for prlimit")]
 fn failing_saves_fail_readiness_check() {
     let directory = SharedTempDirectory::new("full");
     let data = directory.data();

@@ -10,6 +10,11 @@ Transform: AWS::Serverless-2016-10-31
 Description: A Node function whose Dayfly replicas share only a bucket
 
 Parameters:
+  Architecture:
+    Type: String
+    Default: x86_64
+    AllowedValues: [x86_64, arm64]
+    Description: CPU architecture. The package is the same for both.
   Cluster:
     Type: String
     Default: main
@@ -36,7 +41,7 @@ Resources:
       CodeUri: function
       Handler: app.handler
       Runtime: nodejs24.x
-      Architectures: [x86_64]
+      Architectures: [!Ref Architecture]
       # The handler and the replica share this memory.
       MemorySize: 512
       # The first invocation of an environment also loads the database.
