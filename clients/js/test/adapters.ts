@@ -4,12 +4,22 @@ import { OpenFeature } from "@openfeature/server-sdk";
 import { Dayfly } from "dayfly";
 import { KeyvDayfly } from "dayfly/keyv";
 import { DayflyProvider } from "dayfly/openfeature";
+import { useWatch } from "dayfly/react";
+import { makeKey, makeToken } from "dayfly/tokens";
 import type { KeyvStoreAdapter } from "keyv";
 
 export function install(db: Dayfly): KeyvStoreAdapter {
   OpenFeature.setProvider(new DayflyProvider(db, { fresh: "best-effort" }));
   return new KeyvDayfly(db);
 }
+
+export function useNames(db: Dayfly): string[] {
+  // @ts-expect-error Without an initial value, the value may be undefined.
+  useWatch(db.orset<string>("online")).value.join();
+  return useWatch(db.orset<string>("online"), { initialValue: [] }).value;
+}
+
+export const token: Promise<string> = makeToken(makeKey(), { may: ["watch"], types: ["view"] }, { expiresIn: 60 });
 
 declare module "dayfly" {
   interface TypeOptions {

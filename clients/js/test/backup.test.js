@@ -28,6 +28,12 @@ test("an export is restored exactly, however often it is imported", async (t) =>
   await assert.rejects(db.save(), { code: "no_storage" });
 });
 
+test("a dry run checks that all its batches fit together", async (t) => {
+  const db = new Dayfly((await up(t, "--replicas", "1", "--store-mib", "1")).url, { deadlineMs: TEST_TIMEOUT_MS });
+  const line = (_, key) => JSON.stringify({ type: "lwwregister", key: `k${key}`, value: "x".repeat(10_000) });
+  await assert.rejects(db.import(Array.from({ length: 300 }, line), { dryRun: true }), { code: "store_full" });
+});
+
 test("a saved write survives a crash", async (t) => {
   const directory = mkdtempSync(join(tmpdir(), "dayfly-save-"));
   const flags = ["--replicas", "1", "--data", directory, "--save-seconds", "0"];

@@ -1,5 +1,5 @@
 import { checkOptions } from "../base/error.js";
-import { CALL_OPTIONS } from "../calls/transport.js";
+import { CALL_OPTIONS, query } from "../calls/transport.js";
 
 /** Most batches of this many characters fit in one frame. The others are halved. */
 const BATCH_LENGTH = 16_384;
@@ -16,14 +16,17 @@ export async function importLines(transport, lines, options) {
   checkOptions(options, [...CALL_OPTIONS, "dryRun"]);
   if (typeof lines === "string") throw new TypeError("import takes an iterable of lines, not one string");
   const totals = { imported: 0, expired: 0 };
-  const path = `/v1/import?dry_run=${Boolean(options.dryRun)}`;
+  // A dry run must fit in the store as a whole. Earlier servers neither report nor accept a size.
+  let earlierBytes = 0;
 
   /** @param {string[]} body */
   async function send(body) {
+    const path = `/v1/import${query({ dry_run: Boolean(options.dryRun), earlier_bytes: earlierBytes || undefined })}`;
     try {
       const { json } = await transport.send({ method: "POST", path, body, write: !options.dryRun }, options);
       totals.imported += Number(json.imported);
       totals.expired += Number(json.expired);
+      if (options.dryRun) earlierBytes += Number(json.bytes ?? 0);
     } catch (/** @type {any} */ error) {
       if (error.status !== 413 || body.length === 1) throw error;
       const half = Math.ceil(body.length / 2);

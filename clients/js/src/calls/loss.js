@@ -1,7 +1,7 @@
 // Decides whether writes that a session waits for are delayed or lost.
 //
-// A replica responds `not_yet` in both cases, so the client surveys all its URLs. The README
-// describes the rules under "Lost writes". The Python client has the same ones in `_loss.py`.
+// A replica responds `not_yet` in both cases, so the client surveys all its URLs.
+// docs/reference/clients.md has the rules, and the Python client has the same ones in `_loss.py`.
 
 import { timing } from "../base/time.js";
 import { EMPTY_TOKEN } from "./session.js";

@@ -25,11 +25,14 @@ def import_lines(requester: Requester, lines: Iterable[str], dry_run: bool) -> P
     if isinstance(lines, str):
         raise TypeError("import_ takes an iterable of lines, such as an open file, not one string")
     imported = expired = 0
+    # A dry run must fit in the store as a whole. Earlier servers neither report nor accept a size.
+    earlier_bytes = 0
     for batch in _batches(lines):
         pending = [batch]
         while pending:
             part = pending.pop()
-            request = Request("POST", "/v1/import", {"dry_run": to_flag(dry_run)}, body=to_json(part))
+            query = {"dry_run": to_flag(dry_run), "earlier_bytes": earlier_bytes or None}
+            request = Request("POST", "/v1/import", query, body=to_json(part))
             try:
                 response = yield from (requester.send(request) if dry_run else requester.write(request, {}))
             except DayflyError as error:
@@ -40,6 +43,7 @@ def import_lines(requester: Requester, lines: Iterable[str], dry_run: bool) -> P
             else:
                 imported += response.body["imported"]
                 expired += response.body["expired"]
+                earlier_bytes += response.body.get("bytes", 0) if dry_run else 0
     return ImportResult(imported, expired)
 
 

@@ -1,7 +1,7 @@
 """Decides whether writes that a session waits for are delayed or lost.
 
-A replica responds `not_yet` in both cases, so the client surveys all its URLs. The README describes
-the rules under "Lost writes". The JavaScript client has the same ones in `loss.js`.
+A replica responds `not_yet` in both cases, so the client surveys all its URLs.
+docs/reference/clients.md has the rules, and the JavaScript client has the same ones in `loss.js`.
 """
 
 import re

@@ -1,0 +1,25 @@
+import type { DayflyError, WatchOptions } from "./index.js";
+
+/**
+ * Returns the current value of a key or a view, and renders again when it changes. The watch
+ * outlasts any outage, and pauses while the page is hidden.
+ *
+ * Create the client outside the component. The handle may be new in each render.
+ * @param options `initialValue` is shown until the first value arrives, and on the server.
+ */
+export function useWatch<V>(handle: Watchable<V>, options: { initialValue: V }): Watched<V>;
+export function useWatch<V>(handle: Watchable<V>, options?: { initialValue?: V }): Watched<V | undefined>;
+
+export interface Watchable<V> {
+  watch(options?: WatchOptions): AsyncGenerator<V, void>;
+}
+
+export interface Watched<V> {
+  /** The latest value. It stays while the connection is down. */
+  value: V;
+  /** Why the watch is interrupted. The next value clears it. */
+  error: DayflyError | undefined;
+  connection: Connection;
+}
+
+export type Connection = "connecting" | "live" | "reconnecting" | "paused";

@@ -1,0 +1,81 @@
+// Keeps one value current for a user interface, through outages of any length.
+
+import { sleep } from "../base/time.js";
+
+/**
+ * @typedef {object} Watchable
+ * @property {(options: import("../../index.js").WatchOptions) => AsyncIterable<unknown>} watch
+ * @property {() => {transport: object, path: string}} _identity
+ *
+ * @typedef {{value?: unknown, error?: Error, connection: import("../../react.js").Connection}} LiveState
+ */
+
+/** @type {LiveState} */
+export const CONNECTING = { connection: "connecting" };
+/** The pause after a rejection. A new token or a new view may end it. */
+const REJECTED_PAUSE_MS = 5000;
+
+/** An external store with one subscriber. */
+export class LiveValue {
+  #handle;
+  #state = CONNECTING;
+  #notify = () => {};
+  /** @type {AbortController | undefined} */
+  #stop;
+
+  constructor(/** @type {Watchable} */ handle) {
+    this.#handle = handle;
+  }
+
+  state = () => this.#state;
+
+  /** A browser has six connections to a server for all its tabs, so a hidden tab gives up its own. */
+  subscribe = (/** @type {() => void} */ notify) => {
+    const page = Reflect.get(globalThis, "document");
+    const follow = () => {
+      this.#stop?.abort();
+      this.#update({ connection: page?.hidden ? "paused" : "connecting" });
+      if (!page?.hidden) void this.#watch();
+    };
+    this.#notify = notify;
+    page?.addEventListener("visibilitychange", follow);
+    follow();
+    return () => {
+      page?.removeEventListener("visibilitychange", follow);
+      this.#stop?.abort();
+    };
+  };
+
+  async #watch() {
+    const stop = (this.#stop = new AbortController());
+    let hasValue = false;
+    const restart = () => {
+      if (stop.signal.aborted) return;
+      stop.abort();
+      void this.#watch();
+    };
+    const onRetry = (/** @type {Error} */ error) => {
+      if (stop.signal.aborted) return;
+      this.#update({ connection: "reconnecting", error });
+      // A resumed watch would not show that it is connected until the value changes.
+      if (hasValue) restart();
+    };
+    try {
+      for await (const value of this.#handle.watch({ signal: stop.signal, deadlineMs: Infinity, onRetry })) {
+        hasValue = true;
+        if (!stop.signal.aborted) this.#update({ value, connection: "live", error: undefined });
+      }
+    } catch (error) {
+      if (stop.signal.aborted) return;
+      this.#update({ connection: "reconnecting", error });
+      // The session has dropped the writes that an empty restart lost, so the next watch succeeds.
+      if (error.code !== "session_lost") await sleep(REJECTED_PAUSE_MS, stop.signal);
+      restart();
+    }
+  }
+
+  #update(/** @type {LiveState} */ change) {
+    this.#state = { ...this.#state, ...change };
+    this.#notify();
+  }
+}
