@@ -3,13 +3,13 @@ import { connect } from "dayfly-embedded/workers";
 
 export { DayflyHome } from "dayfly-embedded/workers";
 
-const db = connect(env.DAYFLY);
+const db = connect(env.DAYFLY, { basePath: "/db" });
 const limiter = db.limiter("pages", { limit: 5, windowMs: 60_000 });
 
 export default {
   async fetch(request) {
-    // The HTTP API needs an access token, and the S3 route needs a signature.
-    if (/^\/(v1|dayfly-log)\//.test(new URL(request.url).pathname)) return db.fetch(request);
+    // The web console and the HTTP API, which need an access token.
+    if (/^\/db(\/|$)/.test(new URL(request.url).pathname)) return db.fetch(request);
 
     const { allowed, retryAfterMs } = await limiter.hit(request.headers.get("cf-connecting-ip") ?? "unknown");
     if (!allowed) {

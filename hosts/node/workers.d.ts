@@ -17,7 +17,7 @@ export class DayflyHome extends DurableObject {
 export function connect(binding: DurableObjectNamespace<any>, options?: WorkerOptions): Dayfly;
 
 export interface Dayfly extends Client {
-  /** Serves a request from the internet, as `DayflyHome.fetch` does. */
+  /** Serves a request from the internet: the web console, or what `DayflyHome.fetch` serves. */
   fetch(request: Request): Promise<Response>;
 }
 

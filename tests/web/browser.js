@@ -31,6 +31,19 @@ export function shows(page, selector, expected) {
   );
 }
 
+/** Downloads a backup in the web console, and returns the file's path. */
+export async function download(page) {
+  const [file] = await Promise.all([page.waitForEvent("download"), page.click("#download")]);
+  return file.path();
+}
+
+/** Restores a backup in the web console, and confirms that if the console asks. */
+export async function restore(page, file) {
+  page.removeAllListeners("dialog").on("dialog", (dialog) => dialog.accept());
+  const [chooser] = await Promise.all([page.waitForEvent("filechooser"), page.click("#restore")]);
+  await chooser.setFiles(file);
+}
+
 export function serveDirectory(t, directory) {
   return serve(t, async (request, response) => {
     const path = new URL(request.url, "http://localhost").pathname.replace(/\/$/, "/index.html");

@@ -2,14 +2,14 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { cp, mkdtemp, readFile, rm } from "node:fs/promises";
+import { cp, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { after, test } from "node:test";
 import { promisify } from "node:util";
 import { Dayfly } from "../../clients/js/src/index.js";
 import { clusterName, eventually, nodes, setting, start, up } from "../../clients/js/test/servers.js";
-import { browse, ROOT, serveDirectory, shows } from "./browser.js";
+import { ROOT } from "./browser.js";
 
 const cwd = await mkdtemp(join(tmpdir(), "dayfly-examples-"));
 after(() => rm(cwd, { recursive: true }));
@@ -53,23 +53,6 @@ test("advertisements are withdrawn at their bound, at three nodes", async (t) =>
     [10, 10, 10, 0],
   );
   assert.deepEqual(await shown("bounded"), [10, 10, 10, 0]);
-});
-
-test("the presence page outlives a replica, and drops users who left", async (t) => {
-  const [first, second] = await nodes(t, 2);
-  const [site, open] = [await serveDirectory(t, cwd), await browse(t)];
-  const anna = await open(`${site}/presence/?name=anna&replicas=${first.url},${second.url}`);
-  const ben = await open(`${site}/presence/?name=<i>ben&replicas=${second.url}`);
-  for (const page of [anna, ben]) await shows(page, "li", "<i>ben|anna");
-  await first.kill();
-  await ben.close();
-  await shows(anna, "li", "anna");
-  assert.deepEqual(open.faults, []);
-});
-
-test("the quickstart has the presence page as it is tested", async () => {
-  const page = await readFile(`${cwd}/presence/index.html`, "utf8");
-  assert.ok((await readFile(`${ROOT}/docs/getting-started.md`, "utf8")).includes(page));
 });
 
 test("Lambda and Spin share a counter", async (t) => {

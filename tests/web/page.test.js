@@ -21,10 +21,14 @@ test("the web console", async (t) => {
   const db = new Dayfly(server.url);
   const page = await open(server.url);
 
-  await t.test("shows members, traffic and cost", async () => {
+  await t.test("shows members and traffic, and a cost only for functions", async () => {
     await shows(page, "#members td:first-child", "local-1|local-2|local-3");
     await shows(page, "#agreement", "3 of 3 awake members agree");
-    await shows(page, "#traffic", /Requests(?!0\/)[\d.]+\/s.*\$1\.08 for 3 awake/);
+    await shows(page, "#traffic", /Requests(?!0\/)[\d.]+\/s(?!.*Lambda)/);
+    const members = ["lambda", "layer", "native"].map((host) => ({ name: host, host, state: "awake" }));
+    await page.route("**/v1/members", (route) => route.fulfill({ json: { members } }));
+    await shows(page, "#traffic", /\$0\.72 for 2 awake/);
+    await page.unrouteAll({ behavior: "wait" });
   });
 
   await t.test("marks members that differ", async () => {
@@ -287,7 +291,7 @@ test("the web console", async (t) => {
     await logIn("wrong");
     await shows(page, "#login-error", /token/);
     await logIn(makeToken("--may", "read,write", "--prefix", "mine"));
-    await shows(page, "#warnings", /admin right/);
+    await shows(page, "#warnings", /hidden: .*lacks the right admin/);
     await shows(page, "#triggers-note", /lacks the right admin/);
     await apply(page, "gcounter", "mine", "increment", "7");
     await shows(page, "#value", "7");

@@ -21,6 +21,7 @@ test("screenshot", async (t) => {
     await db.maxregister(`score/${name}`).set(310 * at);
   }
   await db.lwwregister("flags/new-checkout").set(true);
+  await db.lwwregister("flags/dark-mode").set({ value: false, rollout: [{ percent: 25, value: true }] });
   await db.orset("online").add(["anna", "ben"]);
   await db.maxregister("score/anna").set(4200);
   await db.view("best-score").define({ from: { prefix: "score/" }, steps: [{ max: "/value" }] });

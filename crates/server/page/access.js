@@ -7,19 +7,30 @@ import { $, setText } from "./dom.js";
 const DEADLINE_MS = 10_000;
 let token = "";
 
-export const db = new Dayfly(new URL(".", location.href), {
+const OPTIONS = {
   token: () => token,
   deadlineMs: DEADLINE_MS,
   // The console can outlive a restart of `dayfly up`, whose new database would never have the
   // session's earlier writes.
   session: false,
   exactNumbers: true,
-  acceptIncomplete: true,
-});
+};
+let hasMetrics = true;
 
+export const db = new Dayfly(new URL(".", location.href), { ...OPTIONS, acceptIncomplete: true });
+
+/** Returns a client for one job, which reads its own writes and never sees partial data. */
+export function strictClient() {
+  return new Dayfly(new URL(".", location.href), { ...OPTIONS, session: undefined, deadlineMs: undefined });
+}
+
+/** Returns undefined on a host without metrics. */
 export async function fetchMetrics() {
+  if (!hasMetrics) return undefined;
   const headers = token ? { authorization: `Bearer ${token}` } : {};
   const response = await fetch("metrics", { headers, signal: AbortSignal.timeout(DEADLINE_MS) });
+  hasMetrics = response.status !== 404;
+  if (!hasMetrics) return undefined;
   if (!response.ok) throw new Error(`/metrics returned status ${response.status}`);
   return response.text();
 }

@@ -7,36 +7,59 @@ const USD_MILLION_REQUESTS = 0.2;
 const FUNCTION_GB = 0.25;
 const DAY_S = 86_400;
 const SAMPLES_MAX = 60;
+const LAMBDA_HOSTS = ["lambda", "layer"];
 
 const rates = [];
 let previous;
 
 /** Returns a function that sums the series of a metric, optionally filtered by a label. */
 export function parseMetrics(text) {
+  if (text === undefined) return undefined;
   const series = [...text.matchAll(/^dayfly_(\w+)(.*) (\S+)$/gm)];
   return (name, label = "") =>
     series.reduce((sum, line) => (line[1] === name && line[2].includes(label) ? sum + Number(line[3]) : sum), 0);
 }
 
 export function showTraffic(status, members, metric) {
+  setChildren("traffic", [
+    tile("Stored", bytes(status.store_bytes), `keys: ${number(status.keys)}, entries: ${number(status.entries)}`),
+    ...(status.usage ? [usageTile(status.usage)] : []),
+    ...(metric ? rateTiles(metric) : []),
+    ...costTiles(members, metric?.("killed_total") > 0),
+  ]);
+}
+
+function rateTiles(metric) {
   sample(metric);
   const history = (name) => rates.map((rate) => rate[name]);
   const rateTile = (title, name, format, note) =>
     tile(title, rates.length > 0 ? `${format(history(name).at(-1))}/s` : "…", note, sparkline(history(name)));
-  const awake = members.filter(({ state }) => state === "awake").length;
-  const requests = history("requests").reduce((mean, rate) => mean + rate / rates.length, 0);
-  const awakeUsd = awake * FUNCTION_GB * USD_GB_S * DAY_S;
-  const requestsUsd = (requests * DAY_S * USD_MILLION_REQUESTS) / 1e6;
-  const cost = `${usd(awakeUsd)} for ${awake} awake at 256\u00a0MB, ${usd(requestsUsd)} for requests`;
   const failed = metric("requests_total", 'status="5xx"');
-  setChildren("traffic", [
-    tile("Stored", bytes(status.store_bytes), `keys: ${number(status.keys)}, entries: ${number(status.entries)}`),
-    ...(status.usage ? [usageTile(status.usage)] : []),
+  return [
     rateTile("Requests", "requests", number, `${number(metric("requests_total"))} total, ${number(failed)} failed`),
     rateTile("Broker frames", "frames", number, `${number(metric("frames_total"))} total`),
     rateTile("Broker traffic", "frame_bytes", bytes, `${bytes(metric("frame_bytes_total"))} total`),
-    tile("Estimated Lambda cost", `${usd(awakeUsd + requestsUsd)}/day`, cost),
-  ]);
+  ];
+}
+
+/**
+ * Prices the members that run on Lambda. With `dayfly up --ephemeral`, all members stand for
+ * functions, and this server's requests for their invocations.
+ * @param {{host: string, state: string}[]} members
+ * @param {boolean} isEphemeral
+ */
+function costTiles(members, isEphemeral) {
+  const functions = members.filter(
+    ({ host, state }) => state !== "gone" && (isEphemeral || LAMBDA_HOSTS.includes(host)),
+  );
+  if (functions.length === 0) return [];
+  const awake = functions.filter(({ state }) => state === "awake").length;
+  const requests = isEphemeral ? rates.reduce((mean, rate) => mean + rate.requests / rates.length, 0) : 0;
+  const awakeUsd = awake * FUNCTION_GB * USD_GB_S * DAY_S;
+  const requestsUsd = (requests * DAY_S * USD_MILLION_REQUESTS) / 1e6;
+  const forRequests = isEphemeral ? `${usd(requestsUsd)} for requests` : "without requests";
+  const note = `${usd(awakeUsd)} for ${awake} awake at 256\u00a0MB, ${forRequests}`;
+  return [tile("Estimated Lambda cost", `${usd(awakeUsd + requestsUsd)}/day`, note)];
 }
 
 function sample(metric) {

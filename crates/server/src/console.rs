@@ -10,8 +10,7 @@ const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/page_files.rs
 
 /// The content security policy. Keys and values are untrusted text, so Trusted Types are required
 /// to stop the browser from parsing any string as markup.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
-                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+const POLICY: &str = include_str!("../page/policy.txt").trim_ascii();
 
 /// Returns the response for the static file at `path`, if there is one.
 pub fn file(path: &str) -> Option<Response<ServerBody>> {

@@ -11,6 +11,7 @@ import ts from "typescript";
 import { transpileComponent } from "./bindings.js";
 
 const CLIENT = "../../clients/js";
+const PAGE = "../../crates/server/page";
 const compilerOptions = { module: ts.ModuleKind.CommonJS, target: ts.ScriptTarget.ES2022, esModuleInterop: true };
 
 const INSTANTIATE = `export function instantiate(
@@ -23,6 +24,7 @@ const INSTANTIATE = `export function instantiate(
 const DECLARATIONS = {
   "assets.d.cts": "export const directory: string | undefined;\nexport const replicaHash: string;\n",
   "compiled.d.ts": "export const modules: Map<string, WebAssembly.Module>;\nexport const replicaHash: string;\n",
+  "console.d.cts": "export const policy: string;\nexport const files: Record<string, string>;\n",
   "host.d.ts": INSTANTIATE,
   "inlined.d.cts": "declare const modules: Record<string, string>;\nexport = modules;\n",
   "replica.d.ts": INSTANTIATE,
@@ -61,10 +63,24 @@ async function writePackage(/** @type {Uint8Array} */ replica, /** @type {Uint8A
   const hash = createHash("sha256").update(replica).digest("hex");
   write("generated/assets.cjs", `exports.directory = module.path;\nexports.replicaHash = "${hash}";\n`);
   write("generated/compiled.js", `${importsOf(Object.keys(inlined))}export const replicaHash = "${hash}";\n`);
-  for (const name of ["assets.cjs", "inlined.cjs"]) {
+  write("generated/console.cjs", consoleModule());
+  for (const name of ["assets.cjs", "console.cjs", "inlined.cjs"]) {
     write(`dist/generated/${name}`, `module.exports = require("../../generated/${name}");\n`);
   }
   for (const path of [...filesIn("generated"), ...filesIn("dist")]) if (!written.has(resolve(path))) rmSync(path);
+}
+
+/** Returns a module with the files of the web console, by the paths at which the binary serves them. */
+function consoleModule() {
+  /** @type {Record<string, string>} */
+  const files = {};
+  for (const [served, directory] of Object.entries({ "/page": PAGE, "/client": `${CLIENT}/src` })) {
+    for (const path of filesIn(directory).filter((path) => /\.(html|css|js|svg)$/.test(path))) {
+      files[path.replace(directory, served)] = readFileSync(path, "utf8");
+    }
+  }
+  const policy = readFileSync(`${PAGE}/policy.txt`, "utf8").trim();
+  return `exports.policy = ${JSON.stringify(policy)};\nexports.files = ${JSON.stringify(files, null, 2)};\n`;
 }
 
 /** A Cloudflare Worker may not compile WebAssembly, so it must import each module. */
@@ -75,7 +91,7 @@ function importsOf(/** @type {string[]} */ files) {
 }
 
 function filesIn(/** @type {string} */ directory) {
-  const paths = readdirSync(directory, { recursive: true }).map((name) => `${directory}/${name}`);
+  const paths = readdirSync(directory, { recursive: true }).map((name) => `${directory}/${name}`.replaceAll("\\", "/"));
   return paths.filter((path) => statSync(path).isFile());
 }
 

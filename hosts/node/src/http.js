@@ -1,8 +1,9 @@
 // Serves the HTTP API with node:http. The runtime component checks tokens, origins and host names.
 
 import { once } from "node:events";
+import { consoleFile, isConsoleRequest } from "./console.js";
 import { headersIn } from "./header-block.js";
-import { loadHttp } from "./lazy.cjs";
+import { loadConsole, loadHttp } from "./lazy.cjs";
 
 /**
  * @typedef {import("./host.js").Host} Host
@@ -33,6 +34,7 @@ export function createHandler(/** @type {Host} */ host) {
     if (response.socket === null) {
       return void response.once("socket", () => process.nextTick(handle, request, response));
     }
+    if (serveConsole(request, response)) return;
     if (request.readableEnded) {
       return sendError(response, 400, "broken_body", "the body was already read; mount db.handler before body parsers");
     }
@@ -84,6 +86,23 @@ export async function listen(host, handler, address) {
     host.log("warn", `anyone who can reach ${url} can read and write everything; set tokenKeys to require tokens`);
   }
   return url;
+}
+
+/** Returns whether the request was for the web console. */
+function serveConsole(
+  /** @type {IncomingMessage & {originalUrl?: string}} */ request,
+  /** @type {ServerResponse} */ response,
+) {
+  const { method = "GET", url = "/", originalUrl = url } = request;
+  const [path, fullPath] = [url, originalUrl].map((target) => target.split("?")[0]);
+  const file = isConsoleRequest(method, path) && consoleFile(loadConsole(), path);
+  if (!file) return false;
+  // The page's links are relative, so the path at which Express has mounted it must end in a slash.
+  const lacksSlash = path === "/" && !fullPath.endsWith("/");
+  setTransportHeaders(response, lacksSlash ? 0 : Buffer.byteLength(file.body));
+  if (lacksSlash) response.writeHead(302, { location: `./${fullPath.split("/").at(-1)}/` }).end();
+  else response.writeHead(200, file.headers).end(file.body);
+  return true;
 }
 
 /**

@@ -2,6 +2,7 @@
 // module can load another one on demand only asynchronously.
 
 exports.loadAmqp = () => withRequire(() => require("amqplib/callback_api"));
+exports.loadConsole = () => require("../generated/console.cjs");
 exports.loadHttp = () => withRequire(() => require("node:http"));
 exports.loadTls = () => withRequire(() => require("node:tls"));
 exports.loadZlib = () => withRequire(() => require("node:zlib"));

@@ -7,7 +7,7 @@ import { createConnection } from "node:net";
 import { test } from "node:test";
 import express from "express";
 import { Dayfly as Client } from "../../../clients/js/src/index.js";
-import { eventually, makeToken, serve, TOKEN_KEYS } from "../../../clients/js/test/servers.js";
+import { eventually, makeToken, serve, TOKEN_KEYS, up } from "../../../clients/js/test/servers.js";
 import { open, scratchDirectory } from "./databases.js";
 
 async function statusOf(/** @type {string} */ url, headers = {}) {
@@ -49,6 +49,23 @@ test("the handler serves remote watches from an Express application", async (t) 
   await assert.rejects(new Client(`${url}/late`).gcounter("n").increment(), /before body parsers/);
   await db.close();
   assert.equal(await statusOf(`${url}/db/v1/status`), 503);
+});
+
+test("the web console has the binary's files and headers, and needs no token", async (t) => {
+  const db = await open(t, { tokenKeys: TOKEN_KEYS });
+  const [url, native] = [await serve(t, express().use("/db", db.handler)), await up(t, "--replicas", "1")];
+  const load = async (address) => {
+    const response = await fetch(address);
+    const headers = ["content-type", "content-security-policy", "x-content-type-options", "cache-control"];
+    return [response.status, headers.map((name) => response.headers.get(name)), await response.text()];
+  };
+  for (const path of ["/", "/page/main.js", "/page/page.css", "/page/icon.svg", "/client/api/database.js"]) {
+    assert.deepEqual(await load(`${url}/db${path}`), await load(native.url + path));
+  }
+  assert.equal((await fetch(`${url}/db?a`)).url, `${url}/db/`);
+  for (const path of ["/page/", "/page/policy.txt", "/client/..%2Fpackage.json", "/v1/status"]) {
+    assert.ok([401, 404].includes(await statusOf(`${url}/db${path}`)), path);
+  }
 });
 
 test("a closed stream frees its slot", async (t) => {

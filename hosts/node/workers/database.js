@@ -2,6 +2,7 @@
 
 import { Dayfly as Client } from "../generated/client/src/api/database.js";
 import { timing } from "../generated/client/src/base/time.js";
+import { consoleFile, isConsoleRequest } from "../src/console.js";
 import { headerBlock } from "../src/header-block.js";
 import { finalReply } from "./failures.js";
 import { passGate } from "./gate.js";
@@ -91,8 +92,17 @@ class Router {
   }
 
   async sendPublic(/** @type {Request} */ original) {
-    const request = withoutBasePath(original, this.#options.basePath);
-    if (!request) return toResponse(errorReply(404, "no_such_path", `the API is under ${this.#options.basePath}/`));
+    const { basePath } = this.#options;
+    // The console's links are relative, so its path must end in a slash.
+    if (original.method === "GET" && new URL(original.url).pathname === basePath) {
+      return new Response(null, { status: 302, headers: { location: `${basePath}/` } });
+    }
+    const request = withoutBasePath(original, basePath);
+    if (!request) return toResponse(errorReply(404, "no_such_path", `the API is under ${basePath}/`));
+    const { pathname } = new URL(request.url);
+    const file =
+      isConsoleRequest(request.method, pathname) && consoleFile(await import("../generated/console.cjs"), pathname);
+    if (file) return new Response(file.body, { headers: file.headers });
     return passGate(request, this.#id().toString(), () => this.#forward(request));
   }
 

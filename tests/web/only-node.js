@@ -1,0 +1,106 @@
+// A user's first day with only Node and the tarballs: examples/presence in Next.js, the web console
+// of dayfly-embedded, and a backup that moves into examples/workers.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { cpSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { after, test } from "node:test";
+import { eventually, freePort, start } from "../../clients/js/test/servers.js";
+import { browse, download, restore, ROOT, shows } from "./browser.js";
+
+const scratch = mkdtempSync(`${tmpdir()}/dayfly-only-node-`);
+after(() => rmSync(scratch, { recursive: true }));
+const env = {
+  ...Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^DAYFLY/.test(name))),
+  NEXT_TELEMETRY_DISABLED: "1",
+  WRANGLER_SEND_METRICS: "false",
+  WRANGLER_HIDE_BANNER: "true",
+  CLOUDFLARE_CF_FETCH_ENABLED: "false",
+  XDG_CONFIG_HOME: scratch,
+};
+const shell = (cwd, line) => execFileSync("sh", ["-c", line], { cwd, env, encoding: "utf8" }).trim();
+
+function copyExample(name) {
+  const cwd = `${scratch}/examples/${name}`;
+  cpSync(`${ROOT}/examples/${name}`, cwd, { recursive: true, filter: (path) => !/(node_modules|\.next)$/.test(path) });
+  return cwd;
+}
+
+test("a day with only Node", async (t) => {
+  const packages = `${scratch}/target/package`;
+  shell(
+    scratch,
+    `mkdir -p ${packages} && npm pack --silent --pack-destination ${packages} ${ROOT}/clients/js ${ROOT}/hosts/node`,
+  );
+  const cwd = copyExample("presence");
+  const setup = /```sh\n(.*?)npx dayfly-embedded/s.exec(readFileSync(`${cwd}/README.md`, "utf8"))[1];
+  const [token, key] = shell(cwd, `set -e; ${setup} echo "$DAYFLY_TOKEN_KEYS"`).split("\n").slice(-2);
+  const url = `http://127.0.0.1:${await freePort()}`;
+  Object.assign(env, { DAYFLY_TOKEN_KEYS: key });
+  const startDatabase = () =>
+    start(t, `${cwd}/node_modules/.bin/dayfly-embedded`, [], { env: { ...env, DAYFLY_LISTEN: new URL(url).host } });
+  const database = await startDatabase();
+  shell(cwd, "npm run build");
+  const site = await start(
+    t,
+    `${cwd}/node_modules/.bin/next`,
+    ["start", "-H", "127.0.0.1", "-p", String(await freePort())],
+    {
+      cwd,
+      env: { ...env, DAYFLY_URL: url },
+      ready: /Local: +(\S+)[^]*Ready/,
+    },
+  );
+  const open = await browse(t);
+  async function openConsole(address) {
+    const page = await open(address);
+    await page.fill("#token", token);
+    await page.press("#token", "Enter");
+    return page;
+  }
+  const [anna, ben] = [await open(`${site.url}/?name=anna`), await open(`${site.url}/?name=<i>ben`)];
+  let backup;
+
+  await t.test("a flag that is switched in the console changes the React page", async () => {
+    for (const page of [anna, ben]) await shows(page, "li", "<i>ben|anna");
+    const page = await openConsole(url);
+    await page.fill("#flag-name", "party");
+    await page.press("#flag-name", "Enter");
+    await page.getByRole("switch").click();
+    await shows(anna, "h1", "Who is at the party");
+    assert.match(await (await fetch(site.url)).text(), /<h1>Who is at the party.*<li>anna/);
+    backup = await download(page);
+  });
+
+  await t.test("the page outlasts an empty restart, and drops users who left", async () => {
+    await database.kill();
+    await shows(anna, "main [role=status]", "reconnecting");
+    await ben.close();
+    await startDatabase();
+    await shows(anna, "main :is(h1, li, [role=status])", "Who is here|anna|live");
+  });
+
+  await t.test("the backup is restored into a Worker", async () => {
+    const worker = copyExample("workers");
+    shell(
+      worker,
+      `npm install --legacy-peer-deps ${packages}/dayfly-embedded-*.tgz && echo DAYFLY_TOKEN_KEYS=${key} > .dev.vars`,
+    );
+    const args = ["dev", "--local", "--ip", "127.0.0.1", "--port", "0", "--inspector-port", "0"];
+    const options = { cwd: worker, env, ready: /Ready on (http:[/\d.:]+)/, stop: "SIGTERM" };
+    const server = await start(t, `${ROOT}/hosts/node/node_modules/.bin/wrangler`, args, options);
+    const page = await openConsole(`${server.url}/db`);
+    await restore(page, backup);
+    await shows(page, "#flags a", "party");
+    await shows(page, "#members td:nth-child(3)", "workers");
+    await shows(page, "#warnings", "");
+    await page.fill("#flag-name", "sale");
+    await page.press("#flag-name", "Enter");
+    await page.getByRole("switch", { name: "sale" }).click();
+    await eventually(async () => assert.equal(await page.getByLabel("Rollout of sale").inputValue(), "100"));
+    assert.equal(await (await fetch(server.url)).text(), "Everything is half price\n");
+  });
+
+  assert.deepEqual(open.faults, []);
+});
