@@ -26,16 +26,19 @@ jobs:
           name: assets
           path: target/assets
           if-no-files-found: error
+  systems:
+    uses: ./.github/workflows/systems.yml
   release:
-    needs: packages
+    needs: [packages, systems]
     runs-on: ubuntu-latest
     permissions:
       contents: write
     steps:
       - uses: actions/download-artifact@v4
         with:
-          name: assets
           path: assets
+          merge-multiple: true
+      - run: cd assets && sha256sum -- dayfly* >SHA256SUMS
       - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "$GITHUB_REF_NAME" assets/*
         env:
           GH_TOKEN: ${{ github.token }}

@@ -135,9 +135,7 @@ pub fn run(workspace: &Workspace, forced: Option<ToolchainKind>, args: &BenchArg
 }
 
 fn run_embedded(workspace: &Workspace, toolchain: &Toolchain, args: &BenchArgs) -> Result<()> {
-    if !command::is_installed("redis-server") {
-        debian::install_servers("Redis", "redis-server")?;
-    }
+    debian::require_server("redis-server", "redis-server")?;
     let mut node = Command::new("node");
     node.current_dir(embedded::build(workspace, toolchain)?);
     if args.filter.as_deref() == Some("embedded/memory") {

@@ -75,6 +75,8 @@ pub enum ClientSuite {
     Alerts,
     /// tests/web: the web console and the examples, in Chromium
     Web,
+    /// tests/web/only-node.js: Next.js, the web console and a Worker, from the tarballs alone
+    OnlyNode,
     /// tests/web/lobby-outage.js: an example under load, through an outage of a three-node broker
     Outage,
     /// Requests that are generated from /v1/openapi.json
@@ -114,6 +116,7 @@ impl ClientSuite {
             Self::Gateway => pytest(workspace, &["-k", filter, "-p", "no:cacheprovider", "../../tests/api"])?,
             Self::Alerts => alert_tests(workspace)?,
             Self::Web => require_nginx().and_then(|()| npm_script(workspace, "tests/web", "test"))?,
+            Self::OnlyNode => npm_script(workspace, "tests/web", "test:only-node")?,
             Self::Outage => npm_script(workspace, "tests/web", "test:outage")?,
             Self::Schemathesis => return Ok(Vec::new()),
         };
@@ -149,6 +152,7 @@ fn npm_script(workspace: &Workspace, directory: &str, script: &str) -> Result<Co
 
 fn embedded_tests(workspace: &Workspace) -> Result<Command> {
     debian::require(&[("openssl", "openssl")])?;
+    debian::require_server("redis-server", "redis-server")?;
     Ok(npm::script(workspace, embedded::DIRECTORY, "test"))
 }
 
@@ -184,8 +188,7 @@ fn pytest(workspace: &Workspace, arguments: &[&str]) -> Result<Command> {
 }
 
 fn alert_tests(workspace: &Workspace) -> Result<Command> {
-    let find = || command::is_installed("promtool").then_some(());
-    debian::find_or_install("promtool", "prometheus", debian::install_servers, find)?;
+    debian::require_server("promtool", "prometheus")?;
     let mut test = Command::new("promtool");
     test.current_dir(workspace.root.join("packaging/monitoring")).args(["test", "rules", "alerts.test.yml"]);
     Ok(test)

@@ -1,5 +1,6 @@
 //! Helpers for running subprocesses, with time limits and readable errors.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::thread::{self, ScopedJoinHandle};
@@ -17,8 +18,7 @@ pub fn is_installed(program: &str) -> bool {
 
 /// Returns the path of `program` on the `PATH`.
 pub fn find(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).map(|directory| directory.join(program)).find(|path| path.is_file())
+    which::which(program).ok()
 }
 
 /// Runs a command with inherited stdio, and fails if it exits unsuccessfully.
@@ -29,8 +29,10 @@ pub fn run(command: &mut Command) -> Result<()> {
 
 /// Returns a copy of `command` that runs under `nice` at the lowest CPU priority.
 pub fn low_priority(command: &Command) -> Command {
-    let mut nice = Command::new(NICE[0]);
-    nice.args(&NICE[1..]).arg(command.get_program()).args(command.get_args());
+    let prefix = if cfg!(unix) { &NICE[..] } else { &[] };
+    let mut words = prefix.iter().map(OsStr::new).chain([command.get_program()]).chain(command.get_args());
+    let mut nice = Command::new(words.next().unwrap_or_default());
+    nice.args(words);
     copy_environment(&mut nice, command);
     if let Some(directory) = command.get_current_dir() {
         nice.current_dir(directory);

@@ -29,6 +29,10 @@ impl ComponentProfile {
             Self::Quick => "quick-component",
         }
     }
+
+    pub fn replica_path(self, workspace: &Workspace) -> PathBuf {
+        workspace.target.join(self.name()).join("dayfly-replica.wasm")
+    }
 }
 
 /// Environment variable that passes the component's path to the builds of the binary, tests and
@@ -51,7 +55,7 @@ impl BuiltComponent {
     /// the crates that embed it.
     pub fn build_as(workspace: &Workspace, toolchain: &Toolchain, profile: ComponentProfile) -> Result<Self> {
         let bytes = compile(workspace, toolchain, profile, "dayfly-replica", &[])?;
-        let path = workspace.target.join(profile.name()).join("dayfly-replica.wasm");
+        let path = profile.replica_path(workspace);
         let is_new = write_if_changed(&path, &bytes)?;
         eprintln!(
             "xtask: {} {}, {} kB, built with {}",

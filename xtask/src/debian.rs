@@ -5,7 +5,6 @@
 //! source and links with the `rust-lld` of the active toolchain.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -13,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use crate::command;
+use crate::os;
 use crate::workspace::Workspace;
 
 /// Time limit for each `apt-get` command. The toolchain packages are about 130 MB.
@@ -30,7 +30,7 @@ pub struct Debian {
 impl Debian {
     pub const PACKAGES: &str = "rustc-web cargo-web rust-web-src";
 
-    const CARGO: &str = "/usr/bin/cargo";
+    pub const CARGO: &str = "/usr/bin/cargo";
     const RUSTC: &str = "/usr/bin/rustc";
 
     /// Finds Debian's toolchain, installing it if running as root. `sysroot` is that of the active
@@ -118,6 +118,9 @@ pub fn find_or_install<T>(
     if let Some(found) = find() {
         return Ok(found);
     }
+    if !has_apt() {
+        bail!("{what} not found; install it and put it on the PATH. Debian's packages are: {packages}");
+    }
     let advice = format!("{what} not found; on Debian, as root, run `apt-get update && {}`", install_line(packages));
     install(what, packages).context(advice.clone())?;
     find().context(advice)
@@ -130,13 +133,17 @@ pub fn require(programs: &[(&str, &str)]) -> Result<()> {
     find_or_install(&names.join(", "), &packages.join(" "), install, || missing().next().is_none().then_some(()))
 }
 
+fn has_apt() -> bool {
+    Path::new("/usr/bin/apt-get").exists()
+}
+
 pub fn is_root() -> Result<bool> {
     Ok(command::capture(Command::new("id").arg("-u"))?.trim_end() == "0")
 }
 
 /// Installs packages with `apt-get`. Fails if it is unavailable or the user is not root.
 pub fn install(what: &str, packages: &str) -> Result<()> {
-    if !Path::new("/usr/bin/apt-get").exists() {
+    if !has_apt() {
         bail!("cannot install {what}: apt-get not found");
     }
     if !is_root()? {
@@ -151,13 +158,18 @@ pub fn install(what: &str, packages: &str) -> Result<()> {
     Ok(())
 }
 
+/// Installs a server's package unless `program` is on the PATH.
+pub fn require_server(program: &str, package: &str) -> Result<()> {
+    find_or_install(program, package, install_servers, || command::is_installed(program).then_some(()))
+}
+
 /// Installs server packages, using a temporary `policy-rc.d` to stop Debian from starting them on
 /// their default ports.
 pub fn install_servers(what: &str, packages: &str) -> Result<()> {
     let policy = Path::new("/usr/sbin/policy-rc.d");
     let added = !policy.exists() && fs::write(policy, "#!/bin/sh\nexit 101\n").is_ok();
     if added {
-        fs::set_permissions(policy, fs::Permissions::from_mode(0o755))?;
+        os::make_executable(policy)?;
     }
     let installed = install(what, packages);
     if added {

@@ -28,9 +28,11 @@ pub const PYTHON_VARIABLE: &str = "DAYFLY_TEST_LAMBDA_PYTHON";
 /// PyPI packages for Python handlers: AWS's runtime client, and the dependency of Dayfly's client.
 const HANDLER_PACKAGES: [&str; 2] = ["awslambdaric==4.2.2", "httpx==0.29.0"];
 
+pub const ZIG: &str = "ziglang==0.17.1";
+
 /// PyPI packages for the build. cargo-lambda uses zig to link against an older glibc than the local
 /// one.
-const TOOLS: [&str; 2] = ["cargo-lambda==1.9.2", "ziglang==0.17.1"];
+const TOOLS: [&str; 2] = ["cargo-lambda==1.9.2", ZIG];
 
 /// The glibc version of Amazon Linux 2, on which Lambda's older runtimes run the layer.
 const GLIBC: (u32, u32) = (2, 26);
@@ -60,6 +62,8 @@ pub enum PackageArchitecture {
 }
 
 impl PackageArchitecture {
+    const LOCAL: Self = if cfg!(target_arch = "aarch64") { Self::Arm64 } else { Self::X86_64 };
+
     /// Returns the architecture's name in AWS.
     fn name(self) -> &'static str {
         match self {
@@ -99,15 +103,15 @@ impl<'a> Packager<'a> {
     /// Builds a `dayfly` that can precompile for `architecture`, and creates the zip.
     pub fn build(&self, toolchain: Option<ToolchainKind>, architecture: PackageArchitecture) -> Result<PathBuf> {
         let features: &[&str] = match architecture {
-            PackageArchitecture::X86_64 => &[],
-            PackageArchitecture::Arm64 => &["compiler-arm64"],
+            PackageArchitecture::Arm64 if architecture != PackageArchitecture::LOCAL => &["compiler-arm64"],
+            _ => &[],
         };
         self.package(&DayflyBinary::build(self.workspace, toolchain, features)?, architecture)
     }
 
-    /// Creates the x86-64 zip, with the component that `program` contains.
-    pub fn package_x86_64(&self, program: &DayflyBinary) -> Result<PathBuf> {
-        self.package(program, PackageArchitecture::X86_64)
+    /// Creates the zip for this machine's architecture, with the component that `program` contains.
+    pub fn package_local(&self, program: &DayflyBinary) -> Result<PathBuf> {
+        self.package(program, PackageArchitecture::LOCAL)
     }
 
     /// Creates the zip and prints its size. Fails if one for deployment is too large or needs a
@@ -171,12 +175,12 @@ impl<'a> Packager<'a> {
         Ok(directory)
     }
 
-    /// Unpacks the function's x86-64 zip and the matching layer, and exports their locations and
+    /// Unpacks the function's zip and the matching layer, and exports their locations and
     /// that of the Python runtime to a test command.
     pub fn export_to(&self, zip: &Path, command: &mut Command) -> Result<()> {
         let directory = self.unpack(zip)?;
         command
-            .env(LAYER_VARIABLE, self.unpack(&self.package_layer(PackageArchitecture::X86_64)?)?)
+            .env(LAYER_VARIABLE, self.unpack(&self.package_layer(PackageArchitecture::LOCAL)?)?)
             .env(PYTHON_VARIABLE, python(self.workspace)?.path("python"))
             .env(BOOTSTRAP_VARIABLE, directory.join(FILES[0]))
             .env(DIRECTORY_VARIABLE, directory);

@@ -25,6 +25,8 @@ mod members;
 mod mutations;
 mod npm;
 mod object_stores;
+mod os;
+mod other_systems;
 mod packages;
 mod program;
 mod pyjwt;
@@ -47,7 +49,7 @@ mod zip;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Parser, Subcommand};
 
 use crate::component::{BuiltComponent, ComponentProfile};
@@ -231,6 +233,9 @@ enum PackageKind {
         #[arg(long)]
         arm64: bool,
     },
+    /// Build the packages that run on every system: the npm packages dayfly and dayfly-embedded, and
+    /// the Python client. Needs only Rust, Node.js and Python.
+    Portable,
     /// Build only the npm package with an embedded replica: target/package/dayfly-embedded-VERSION.tgz.
     Embedded,
     /// Build the Fermyon Spin applications in target/spin.
@@ -303,7 +308,11 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
             let program = program.or_else(|| DayflyBinary::build_for_tests(&workspace, &build_component()?))?;
             packages::test(&workspace, &find_toolchain()?, &program)?
         }
+        XtaskCommand::Package { other: Some(PackageKind::Portable), .. } => {
+            packages::make_portable(&workspace, &find_toolchain()?, &package_directory)?
+        }
         XtaskCommand::Package { other: None, program } => {
+            ensure!(cfg!(target_os = "linux"), "these packages need Linux; run `cargo xtask package portable`");
             packages::make(&workspace, &program.or_else(build_program)?, &package_directory)?;
             // With `--program`, nothing is compiled.
             if program.program.is_none() {

@@ -6,7 +6,6 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
-use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -14,6 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::command;
+use crate::os;
 use crate::workspace::Workspace;
 
 /// Number of simulation seeds per mutation: enough to detect every mutation while keeping the run
@@ -269,7 +269,7 @@ fn run(program: &Path, filters: &[&str], directory: &Path) -> Result<MutationOut
         (Some(status), false) if status.success() => bail!("the test binary reported failures but exited successfully"),
         (_, false) => Ok(MutationOutcome::Detected(failed)),
         (None, true) => bail!("the tests did not end within {} s", LIMIT.as_secs()),
-        (Some(status), true) if status.signal() == Some(SIGXCPU) => Ok(MutationOutcome::Hung),
+        (Some(status), true) if os::terminating_signal(status) == Some(SIGXCPU) => Ok(MutationOutcome::Hung),
         (Some(status), true) if status.success() => Ok(MutationOutcome::Survived),
         (Some(status), true) => Ok(MutationOutcome::Detected(vec![format!("a crash of the test binary ({status})")])),
     }

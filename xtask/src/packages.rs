@@ -6,7 +6,6 @@ mod npm;
 mod wheel;
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -21,7 +20,7 @@ use crate::spin::SpinPackage;
 use crate::test_counts::TestCounts;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
-use crate::{clients, command, debian, embedded, quick_build};
+use crate::{clients, command, debian, embedded, os, quick_build};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -36,6 +35,16 @@ struct Staging<'a> {
     scratch: PathBuf,
     /// Directory for the finished packages.
     output: PathBuf,
+}
+
+/// Builds the packages that contain no native code in `directory`: both clients, and the embedded
+/// replica.
+pub fn make_portable(workspace: &Workspace, toolchain: &Toolchain, directory: &Path) -> Result<()> {
+    for client in [npm::make_client(workspace, directory)?, wheel::make_client(workspace, directory)?] {
+        eprintln!("xtask: {} is ready", workspace.display_path(&client));
+    }
+    embedded::build(workspace, toolchain)?;
+    embedded::pack(workspace, directory).map(drop)
 }
 
 /// Builds the packages of `program` in `directory`. If a build fails, existing packages are left
@@ -92,7 +101,7 @@ fn export_platforms(workspace: &Workspace, toolchain: &Toolchain, command: &mut 
     let component = BuiltComponent::build(workspace, toolchain)?;
     let program = DayflyBinary::build_for_tests(workspace, &component)?;
     let packager = Packager::new(workspace, Bootstrap::OfQuickBuild);
-    packager.export_to(&packager.package_x86_64(&program)?, command)?;
+    packager.export_to(&packager.package_local(&program)?, command)?;
     SpinPackage::package_newest(workspace, toolchain, &component)?.export_to(command);
     Ok(())
 }
@@ -134,7 +143,7 @@ impl Staging<'_> {
     fn copy_program(&self, directory: &Path) -> Result<()> {
         let path = directory.join("dayfly");
         write(&path, fs::read(&self.program)?)?;
-        Ok(fs::set_permissions(path, fs::Permissions::from_mode(0o755))?)
+        Ok(os::make_executable(&path)?)
     }
 }
 

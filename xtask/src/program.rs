@@ -1,7 +1,6 @@
 //! Builds the `dayfly` binary, which embeds the component.
 
 use std::ffi::OsString;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
@@ -11,6 +10,7 @@ use clap::Args;
 
 use crate::command;
 use crate::component::{self, BuiltComponent, ComponentProfile};
+use crate::os;
 use crate::quick_build;
 use crate::toolchain::{self, Toolchain, ToolchainKind};
 use crate::workspace::Workspace;
@@ -43,7 +43,7 @@ impl DayflyBinary {
             .args(features.iter().flat_map(|feature| ["--features", feature]));
         cargo.env(toolchain::VARIABLE, toolchain.name());
         run_beside_component(workspace, &toolchain, ComponentProfile::Shipped, forced.is_some(), cargo)?;
-        Ok(Self(workspace.target.join("release").join("dayfly")).announced(workspace))
+        Ok(Self(workspace.target.join("release").join(os::executable("dayfly"))).announced(workspace))
     }
 
     /// Builds the binary that `cargo xtask test` reuses.
@@ -67,7 +67,7 @@ impl DayflyBinary {
     }
 
     pub fn of_quick_build(workspace: &Workspace) -> Self {
-        Self(quick_build::directory(workspace).join("dayfly"))
+        Self(quick_build::directory(workspace).join(os::executable("dayfly")))
     }
 
     pub fn path(&self) -> &Path {
@@ -81,7 +81,7 @@ impl DayflyBinary {
     /// Replaces this process with `dayfly`, so that it receives Ctrl-C and sets the exit code.
     /// Returns only if `exec` fails.
     pub fn exec(self, arguments: &[OsString]) -> Error {
-        let error = self.command().args(arguments).exec();
+        let error = os::exec(self.command().args(arguments));
         Err::<(), _>(error).with_context(|| format!("cannot run {}", self.0.display())).unwrap_err()
     }
 }
@@ -95,8 +95,9 @@ fn run_beside_component(
     mut cargo: Command,
 ) -> Result<()> {
     let build_component = || BuiltComponent::build_as(workspace, toolchain, profile);
-    if is_toolchain_forced {
-        // Cargo would keep a component that another toolchain has built.
+    if is_toolchain_forced || cfg!(windows) {
+        // Cargo would keep a component that another toolchain has built. On Windows, the build script
+        // might have to replace the running xtask.
         return command::run(cargo.env(component::VARIABLE, build_component()?.path));
     }
     // `dayfly-embed` builds the component too, but cargo would start it last. Much of that build

@@ -10,6 +10,7 @@ use anyhow::{Context, Result};
 
 use crate::command;
 use crate::debian;
+use crate::os;
 use crate::workspace::Workspace;
 
 /// Time limit for installing one virtualenv's packages. The largest download is about 110 MB.
@@ -37,7 +38,7 @@ impl Virtualenv {
                 command.envs(index.iter().map(|url| ("UV_DEFAULT_INDEX", url)));
                 command
             };
-            command::run(uv(&["venv", "--clear", "--no-project", "--python", "python3"]).arg(&venv.directory))?;
+            command::run(uv(&["venv", "--clear", "--no-project", "--python", os::PYTHON]).arg(&venv.directory))?;
             let mut install = uv(&["pip", "install", "--only-binary", ":all:", "--python"]);
             command::run_within(install.arg(venv.path("python")).args(packages), DOWNLOAD_LIMIT)
         })
@@ -61,24 +62,28 @@ impl Virtualenv {
         Ok(venv)
     }
 
-    /// Returns a command for a tool in the virtualenv, whose `bin` directory comes first on the
+    /// Returns a command for a tool in the virtualenv, whose programs come first on the
     /// `PATH`.
     pub fn command(&self, program: &str) -> Result<Command> {
         let path = env::var_os("PATH").unwrap_or_default();
-        let path = env::join_paths(std::iter::once(self.directory.join("bin")).chain(env::split_paths(&path)))?;
+        let path = env::join_paths(std::iter::once(self.programs()).chain(env::split_paths(&path)))?;
         let mut command = Command::new(self.path(program));
         command.env("PATH", path);
         Ok(command)
     }
 
     pub fn path(&self, program: &str) -> PathBuf {
-        self.directory.join("bin").join(program)
+        self.programs().join(os::executable(program))
+    }
+
+    fn programs(&self) -> PathBuf {
+        self.directory.join(os::VIRTUALENV_PROGRAMS)
     }
 
     /// Creates this virtualenv with pip and uv.
     fn install_uv(&self) -> Result<()> {
         // On Debian, `python3 -m venv` fails unless the package `python3-venv` is installed.
-        let make = || command::run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&self.directory)).ok();
+        let make = || command::run(Command::new(os::PYTHON).args(["-m", "venv", "--clear"]).arg(&self.directory)).ok();
         debian::find_or_install("Python 3 with venv", "python3-venv", debian::install, make)?;
         let install = ["install", "--quiet", "--disable-pip-version-check", "--only-binary", ":all:", UV];
         command::run_within(self.command("pip")?.args(install), DOWNLOAD_LIMIT)

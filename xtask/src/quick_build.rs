@@ -68,7 +68,9 @@ fn without_component(workspace: &Workspace, subcommand: &str, profile: Component
 fn in_workspace(workspace: &Workspace, subcommand: &str, settings: &[(&str, &str)]) -> Command {
     let mut cargo = workspace.cargo();
     cargo.args([subcommand, "--workspace"]).envs(settings.iter().copied());
-    cargo.env("RUSTC_WORKSPACE_WRAPPER", workspace.root.join("xtask/rustc-wrapper.sh"));
+    if cfg!(unix) {
+        cargo.env("RUSTC_WORKSPACE_WRAPPER", workspace.root.join("xtask/rustc-wrapper.sh"));
+    }
     cargo
 }
 

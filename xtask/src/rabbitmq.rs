@@ -4,8 +4,6 @@
 use std::fs;
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
@@ -16,6 +14,7 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::command;
 use crate::conda;
 use crate::debian;
+use crate::os;
 use crate::workspace::Workspace;
 use dayfly_test_support::port::free_port;
 
@@ -71,6 +70,7 @@ impl Installation {
     /// Returns the system's RabbitMQ, installing it if possible. Debian 12 has 3.10, the oldest
     /// supported release.
     pub fn system() -> Result<Self> {
+        ensure!(cfg!(unix), "xtask runs RabbitMQ only on Linux and macOS; on Windows, use WSL");
         let scripts = debian::find_or_install("RabbitMQ", PACKAGES, debian::install_servers, find)?;
         Ok(Self { scripts, erlang: None })
     }
@@ -277,7 +277,7 @@ impl RabbitMq {
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
         // Use a separate process group, so that the supervisor can kill the whole group and Ctrl-C
         // does not kill the supervisor first.
-        let supervisor = command.process_group(0).spawn().context("cannot start RabbitMQ")?;
+        let supervisor = os::in_new_process_group(&mut command).spawn().context("cannot start RabbitMQ")?;
         let mut server = Self { directory, port, tls_port, supervisor, directory_lock: None };
         server.wait_until_ready()?;
         fs::write(started, "")?;
@@ -339,7 +339,7 @@ fn speaks_amqp(port: u16) -> bool {
 
 fn script(path: &Path, text: &str) -> Result<()> {
     fs::write(path, text)?;
-    fs::set_permissions(path, fs::Permissions::from_mode(0o755))?;
+    os::make_executable(path)?;
     Ok(())
 }
 

@@ -1,7 +1,6 @@
 //! `cargo xtask soak`: builds and starts the soak test (tests/src/bin/soak.rs), which runs a
 //! cluster of all hosts under load and faults.
 
-use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use anyhow::{Context, Error, Result};
@@ -11,6 +10,7 @@ use crate::component::BuiltComponent;
 use crate::embedded;
 use crate::faketime;
 use crate::lambda::{Bootstrap, Packager};
+use crate::os;
 use crate::program::DayflyBinary;
 use crate::quick_build;
 use crate::rabbitmq::RabbitMq;
@@ -55,7 +55,7 @@ pub fn exec_soak(
     args: &XtaskSoakArgs,
 ) -> Error {
     let prepared = prepare(workspace, toolchain, component, program);
-    let error = prepared.map(|mut soak| soak.args(args.arguments()).exec());
+    let error = prepared.map(|mut soak| os::exec(soak.args(args.arguments())));
     error.and_then(|error| Err::<(), _>(error).context("cannot run the soak test")).unwrap_err()
 }
 
@@ -68,7 +68,7 @@ fn prepare(
     let packager = Packager::new(workspace, Bootstrap::Deployed);
     // The soak test itself and the Spin emulator are part of the quick build.
     quick_build::build_binaries(workspace, component)?;
-    let zip = packager.package_x86_64(program)?;
+    let zip = packager.package_local(program)?;
     let applications = SpinPackage::package_all(workspace, toolchain, component)?;
     embedded::build(workspace, toolchain)?;
     let mut soak = Command::new(quick_build::directory(workspace).join("soak"));

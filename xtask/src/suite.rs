@@ -75,8 +75,8 @@ pub struct TestArgs {
     #[arg(long)]
     ci: bool,
     /// Run everything: also the long real-time tests, the optimised packages and their
-    /// installation, the templates, the current RabbitMQ, Schemathesis, the experiments, each
-    /// package alone, and every scenario on every runner.
+    /// installation, the templates, the current RabbitMQ, Schemathesis, the experiments, other
+    /// systems, each package alone, and every scenario on every runner.
     #[arg(long)]
     all: bool,
     /// Run the Rust tests of --all, and regenerate the golden files instead of comparing with them.
@@ -148,6 +148,11 @@ struct Report {
 
 impl<'a> Suite<'a> {
     pub fn new(workspace: &'a Workspace, toolchain: Option<ToolchainKind>, args: &TestArgs) -> Result<Self> {
+        ensure!(cfg!(unix), "the tests need Linux or macOS; on Windows, run them in WSL");
+        ensure!(
+            cfg!(target_os = "linux") || args.level() == Level::Native,
+            "this level needs Linux, because it runs the Lambda package and reads procfs"
+        );
         Ok(Self { workspace, toolchain, selection: args.selection(workspace)?, bless: args.bless })
     }
 
@@ -168,7 +173,7 @@ impl<'a> Suite<'a> {
         if level < Level::All && (is_whole || !report.deferred.is_empty()) {
             println!("\n== not run at this level");
             if is_whole {
-                println!("packages, installation, templates, Schemathesis, the current RabbitMQ");
+                println!("packages, installation, templates, Schemathesis, the current RabbitMQ, other systems");
             }
             report.deferred.iter().for_each(|name| println!("{name}"));
         }
@@ -185,7 +190,8 @@ impl<'a> Suite<'a> {
         thread::scope(|scope| {
             let brokers = scope.spawn(|| Brokers::start(workspace, selection));
             let Built { component, binaries, hosts } = self.build(&toolchain, &mut report.steps)?;
-            let Plan { mut jobs, deferred } = Plan::new(&binaries, selection)?;
+            let Plan { mut jobs, deferred, skipped } = Plan::new(&binaries, selection)?;
+            skipped.iter().for_each(|(name, reason)| report.steps.counts.skip(name, reason));
             report.deferred = deferred;
             jobs.extend(self.compiler_jobs(&toolchain, &component));
             let brokers = report.steps.run("build the packages and start the brokers", |_| {
@@ -327,7 +333,9 @@ fn prepare_environment(selection: &Selection, bless: bool, common: &mut Command)
     }
     // The guides' examples and the bucket backup test use curl.
     debian::require(&[("curl", "curl")])?;
-    faketime::export_to(common)?;
+    if cfg!(target_os = "linux") {
+        faketime::export_to(common)?;
+    }
     // With `RUST_BACKTRACE` set, anyhow would unwind the stack for every error in a polling loop.
     common.env("RUST_LIB_BACKTRACE", env::var_os("RUST_LIB_BACKTRACE").unwrap_or_else(|| "0".into()));
     for count in SEED_COUNTS.iter().filter(|count| env::var_os(count.variable).is_none()) {

@@ -145,7 +145,7 @@ pub fn add_target(workspace: &Workspace, target: &str, limit: Duration) -> Resul
     command::run_within(&mut add, limit)
 }
 
-fn sysroot(workspace: &Workspace) -> Result<PathBuf> {
+pub fn sysroot(workspace: &Workspace) -> Result<PathBuf> {
     let printed = command::capture(active_rustc(workspace).args(["--print", "sysroot"]))?;
     Ok(Path::new(printed.trim_end()).to_owned())
 }

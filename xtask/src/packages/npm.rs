@@ -2,13 +2,16 @@
 //! binary.
 
 use std::env::consts::ARCH;
-use std::process::Command;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, bail};
 use serde_json::json;
 
 use super::{Staging, VERSION, write};
-use crate::command;
+use crate::npm;
+use crate::workspace::Workspace;
+
+const CLIENT: &str = "clients/js";
 
 pub(super) fn make(staging: &Staging<'_>) -> Result<()> {
     let cpu = match ARCH {
@@ -31,19 +34,13 @@ pub(super) fn make(staging: &Staging<'_>) -> Result<()> {
     staging.copy_program(&cli.join("bin"))?;
     staging.copy("packaging/npm/README.md", &cli.join("README.md"))?;
     staging.copy("LICENSE", &cli.join("LICENSE"))?;
-    // Packing the client builds its CommonJS copy, which needs the TypeScript compiler.
-    let sources = staging.workspace.root.join("clients/js");
-    if !sources.join("node_modules/typescript").exists() {
-        let install = ["ci", "--include=dev", "--no-audit", "--no-fund"];
-        command::capture(Command::new("npm").current_dir(&sources).args(install))?;
-    }
-    for directory in [sources, cli] {
-        let mut pack = Command::new("npm");
-        pack.current_dir(directory).args(["pack", "--loglevel", "warn", "--pack-destination"]).arg(&staging.output);
-        // Use a temporary cache, or the user's npm cache would keep a copy of every build.
-        command::capture(pack.arg("--cache").arg(staging.scratch.join("npm-cache")).arg("--no-update-notifier"))?;
-    }
-    let client = staging.output.join(format!("dayfly-{VERSION}.tgz"));
-    ensure!(client.exists(), "the version in clients/js/package.json is not {VERSION}");
-    Ok(())
+    npm::pack(staging.workspace, &cli, "dayfly-cli", &staging.output)?;
+    make_client(staging.workspace, &staging.output).map(drop)
+}
+
+/// Builds the JavaScript client's tarball, and returns its path.
+pub(super) fn make_client(workspace: &Workspace, output: &Path) -> Result<PathBuf> {
+    // Packing builds the CommonJS copy, which needs the TypeScript compiler.
+    npm::install(workspace, CLIENT)?;
+    npm::pack(workspace, &workspace.root.join(CLIENT), "dayfly", output)
 }

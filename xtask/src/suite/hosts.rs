@@ -24,13 +24,16 @@ use crate::test_counts::TestCounts;
 use crate::toolchain::{Toolchain, ToolchainKind};
 use crate::upgrade::{self, EarlierBuild};
 use crate::workspace::Workspace;
-use crate::{command, debian, embedded, host_component, object_stores, packages, pyjwt, quick_build, templates};
+use crate::{
+    command, debian, embedded, host_component, object_stores, other_systems, packages, pyjwt, quick_build, templates,
+};
 
 /// The client suites that run only with `--all`.
-const NIGHTLY_SUITES: [ClientSuite; 5] = [
+const NIGHTLY_SUITES: [ClientSuite; 6] = [
     ClientSuite::LambdaNodes,
     ClientSuite::Runtimes,
     ClientSuite::Vitest,
+    ClientSuite::OnlyNode,
     ClientSuite::Outage,
     ClientSuite::Schemathesis,
 ];
@@ -60,7 +63,7 @@ impl<'a> OtherHosts<'a> {
         counts: &mut TestCounts,
     ) -> Result<Self> {
         let is_nightly = selection.level == Level::All && !bless;
-        let is_deployed = is_nightly && selection.needs(Need::ShippedComponent);
+        let is_deployed = is_nightly && selection.needs(Need::ShippedComponent) && selection.needs(Need::Lambda);
         let mut hosts = Self {
             workspace,
             selection,
@@ -111,6 +114,12 @@ impl<'a> OtherHosts<'a> {
             self.current_broker = Installation::current(self.workspace)?;
             if self.current_broker.is_none() {
                 counts.skip("tests on the current RabbitMQ", "needs micromamba on the PATH");
+            }
+        }
+        if self.selection.includes(other_systems::LABEL) {
+            match other_systems::missing_requirement() {
+                Some(reason) => counts.skip(other_systems::LABEL, reason),
+                None => self.jobs.push(other_systems::job(self.workspace)?),
             }
         }
         if self.selection.includes("packages") {
@@ -168,7 +177,7 @@ impl<'a> OtherHosts<'a> {
         };
         if self.selection.needs(Need::Lambda) {
             let packager = Packager::new(workspace, bootstrap);
-            packager.export_to(&packager.package_x86_64(&program)?, &mut self.environment)?;
+            packager.export_to(&packager.package_local(&program)?, &mut self.environment)?;
         }
         if let Some(application) = &self.spin {
             application.warm_cache(&quick_build::directory(workspace).join("spin-emulator"))?;

@@ -27,11 +27,12 @@ pub(super) enum Need {
 
 /// The needs of each job, by the start of its label. The first match applies, and a job without
 /// one needs nothing.
-const NEEDS: [(&str, &[Need]); 33] = [
+const NEEDS: [(&str, &[Need]); 35] = [
     ("broker-tests", &[Program]),
     ("clients-alerts", &[]),
     ("clients-embedded", &[Broker, Program, Embedded]),
     ("clients-lambdanodes", &[Broker, Program, Embedded]),
+    ("clients-onlynode", &[Embedded]),
     ("clients-outage", &[BrokerNodes, Program]),
     ("clients-runtimes", &[Broker, Program, Embedded]),
     ("clients-schemathesis", &[Program]),
@@ -48,6 +49,7 @@ const NEEDS: [(&str, &[Need]); 33] = [
     ("native-keep", &[Program]),
     ("native-dayfly", &[]),
     ("native-", &[Broker, Program]),
+    ("other-systems", &[ShippedComponent, Embedded]),
     ("packages", &[Broker, ShippedComponent, Program, Embedded, Lambda, Spin]),
     ("source-package", &[ShippedComponent]),
     ("spin-session", &[Broker]),

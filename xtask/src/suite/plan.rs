@@ -41,18 +41,28 @@ const DEFERRED: [(&str, Level); 11] = [
     ("native::experiment::", Level::All),
 ];
 
+/// The tests of the lowest level that run only on Linux, by the start of their full name, with the
+/// reason.
+const LINUX_ONLY: [(&str, &str); 3] = [
+    ("native::commands::precompile::precompiled_artefact_runs", "needs Linux, for which the code is compiled"),
+    ("native::node::clocks::", "needs Linux, for libfaketime"),
+    ("native::up::data_directory::failing_saves_", "needs Linux, for prlimit"),
+];
+
 /// The jobs of one level.
 pub(super) struct Plan<'a> {
     pub(super) jobs: Vec<Job<'a>>,
     /// The full names of the tests that were built but need a higher level.
     pub(super) deferred: Vec<String>,
+    /// The full names of the tests that cannot run on this system, with the reason.
+    pub(super) skipped: Vec<(String, &'static str)>,
 }
 
 impl Plan<'_> {
     /// Makes a job of each selected module of an integration test binary, and of each other
     /// selected binary.
     pub(super) fn new(binaries: &[TestBinary], selection: &Selection) -> Result<Self> {
-        let mut plan = Self { jobs: Vec::new(), deferred: Vec::new() };
+        let mut plan = Self { jobs: Vec::new(), deferred: Vec::new(), skipped: Vec::new() };
         let mut full_names = Vec::new();
         for binary in binaries {
             if binary.has_job_per_module() {
@@ -78,9 +88,12 @@ impl Plan<'_> {
                 continue;
             }
             let full_name = format!("{}::{test}", binary.package());
-            match selection.level < lowest_level(&full_name) {
-                true => self.deferred.push(full_name),
-                false => jobs.entry(label).or_default().push(test),
+            if selection.level < lowest_level(&full_name) {
+                self.deferred.push(full_name);
+            } else if let Some(reason) = reason_to_skip(&full_name, std::env::consts::OS) {
+                self.skipped.push((full_name, reason));
+            } else {
+                jobs.entry(label).or_default().push(test);
             }
         }
         self.jobs.extend(jobs.into_iter().map(|(label, tests)| binary.module_job(label, &tests)));
@@ -91,9 +104,18 @@ fn lowest_level(full_name: &str) -> Level {
     DEFERRED.iter().find(|(prefix, _)| full_name.starts_with(prefix)).map_or(Level::Native, |(_, level)| *level)
 }
 
-/// Fails if an entry of [`DEFERRED`] is outdated, as after a test was renamed.
+fn reason_to_skip(full_name: &str, system: &str) -> Option<&'static str> {
+    let entry = LINUX_ONLY.iter().find(|(prefix, _)| system != "linux" && full_name.starts_with(prefix));
+    entry.map(|(_, reason)| *reason)
+}
+
+fn prefixes() -> impl Iterator<Item = &'static str> {
+    DEFERRED.map(|(prefix, _)| prefix).into_iter().chain(LINUX_ONLY.map(|(prefix, _)| prefix))
+}
+
+/// Fails if an entry of [`DEFERRED`] or [`LINUX_ONLY`] is outdated, as after a test was renamed.
 fn check_prefixes(full_names: &[String]) -> Result<()> {
-    for (prefix, _) in DEFERRED {
+    for prefix in prefixes() {
         let has_match = full_names.iter().any(|name| name.starts_with(prefix));
         ensure!(has_match, "no test's name starts with {prefix}: update xtask/src/suite/plan.rs");
     }
@@ -113,8 +135,15 @@ mod tests {
     }
 
     #[test]
+    fn a_test_that_needs_linux_is_skipped_only_elsewhere() {
+        assert_eq!(reason_to_skip("native::node::clocks::skew", "macos"), Some("needs Linux, for libfaketime"));
+        assert_eq!(reason_to_skip("native::node::clocks::skew", "linux"), None);
+        assert_eq!(reason_to_skip("native::node::backup::copy", "macos"), None);
+    }
+
+    #[test]
     fn an_outdated_prefix_is_rejected() {
-        let mut names = DEFERRED.map(|(prefix, _)| format!("{prefix}test")).to_vec();
+        let mut names = prefixes().map(|prefix| format!("{prefix}test")).collect::<Vec<_>>();
         assert!(check_prefixes(&names).is_ok());
         names.pop();
         assert!(check_prefixes(&names).is_err());

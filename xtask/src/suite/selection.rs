@@ -14,7 +14,8 @@ use crate::members;
 use crate::workspace::Workspace;
 
 /// The jobs that are neither a Rust test binary nor a client suite.
-const OTHER_JOBS: [&str; 6] = ["broker-tests", "doctests", "installation", "lints", "packages", "source-package"];
+const OTHER_JOBS: [&str; 7] =
+    ["broker-tests", "doctests", "installation", "lints", "other-systems", "packages", "source-package"];
 
 /// A value of `--only`: `JOB` or `JOB::TEST`.
 #[derive(Clone, Debug, PartialEq, Eq)]
