@@ -6,11 +6,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use serde::Deserialize;
+use serde_json::Value;
 
 use crate::Failure;
 
 /// Bounds the memory used for input without line breaks. Exported lines are far shorter.
 const LINE_MAX_BYTES: u64 = 1 << 20;
+
+const FOREIGN: &str = "the file is not from `dayfly export`; for data from Redis, Workers KV or elsewhere, see docs/guides/moving-data.md";
 
 /// A non-blank line, without its line ending.
 pub struct BackupLine {
@@ -75,7 +78,9 @@ pub fn lines(mut input: impl Read + Seek) -> io::Result<impl Iterator<Item = any
         let text = match &bytes[..] {
             [] => return Ok(None),
             [0x1f, 0x8b, ..] => bail!("the file is compressed; use `gunzip -c FILE | dayfly import -`"),
+            [b'R', b'E', b'D', b'I', b'S', ..] if number == 1 => bail!(FOREIGN),
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => bail!("the file is encoded in UTF-16; save it as UTF-8"),
+            _ if number == 1 && length == LINE_MAX_BYTES => bail!(FOREIGN),
             _ if length == LINE_MAX_BYTES => bail!("line {number} exceeds 1 MiB, so it is not from an export"),
             bytes => str::from_utf8(bytes).map_err(|_| anyhow!("line {number} is cut off or not UTF-8"))?,
         };
@@ -87,12 +92,19 @@ pub fn lines(mut input: impl Read + Seek) -> io::Result<impl Iterator<Item = any
     Ok(std::iter::from_fn(move || next().transpose()))
 }
 
+/// Returns whether a line could be from an export, although it may be cut off or lack the header.
+fn may_be_exported(line: &str) -> bool {
+    let has_member = |line: Value| ["dayfly_export", "type", "view", "trigger"].iter().any(|it| line.get(it).is_some());
+    serde_json::from_str(line).map_or(line.starts_with(r#"{"dayfly_export"#), has_member)
+}
+
 /// Checks that the lines form one or more whole exports, each from its header to its end marker.
 pub fn check_complete(lines: impl Iterator<Item = anyhow::Result<BackupLine>>) -> anyhow::Result<()> {
     const HINT: &str = "to import its lines anyway, pass --partial";
     let (mut is_open, mut is_empty) = (false, true);
     for line in lines {
         let BackupLine { number, text, .. } = line?;
+        ensure!(!is_empty || may_be_exported(&text), FOREIGN);
         let outline: LineOutline = serde_json::from_str(&text).map_err(|error| match error.is_eof() {
             true => anyhow!("line {number} is cut off, so the export is incomplete"),
             false => anyhow!("line {number} is not valid in an export (at column {})", error.column()),

@@ -85,6 +85,10 @@ fn import_checks_the_whole_file_and_the_rights_first() {
     for (text, message) in [
         (String::new(), "empty"),
         (start.clone(), "incomplete"),
+        ("REDIS0011\u{fa}".to_owned(), "moving-data.md"),
+        ("SET a 1\n".to_owned(), "moving-data.md"),
+        ("[\n  {\"key\": \"a\", \"value\": \"b\"}\n]".to_owned(), "moving-data.md"),
+        ("{\"key\":\"a\",\"value\":\"b\"}\n".to_owned(), "moving-data.md"),
         (format!("{start}{{\"type\":"), "line 1002 is cut off"),
         (format!("{start}{header}{end}"), "before line 1002"),
         (format!("{line}{end}"), "dayfly load"),
