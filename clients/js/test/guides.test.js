@@ -36,6 +36,10 @@ test("the examples for Keyv and OpenFeature return the documented values", async
   assert((await runGuide(t, "../../clients/js/README.md", "", "OpenFeature")).checks > 0);
 });
 
+test("the README's poll counts one vote per user", async (t) => {
+  assert((await runGuide(t, "../../clients/js/README.md", "", "Build a poll")).checks > 0);
+});
+
 test("as Coming from Redis warns, two replicas can grant one lock and one id twice", async (t) => {
   const { clients, apart } = await twoNodes(t);
   await apart(async () => {

@@ -273,5 +273,5 @@ def test_bad_input(db: Client, message: str) -> None:
 def test_the_examples_of_the_readme(urls: list[str]) -> None:
     code = "".join(re.findall(r"```python\n(.*?)```", (Path(__file__).parents[1] / "README.md").read_text(), re.S))
     names: dict[str, Any] = {}
-    exec(re.sub(r"http://127\.0\.0\.1:808([12])", lambda port: urls[int(port[1]) - 1], code), names)
+    exec(code.replace("http://127.0.0.1:8080", urls[0]), names)
     names["db"].close()

@@ -1,4 +1,4 @@
-//! Runs the jobs of a store that several instances use. `docs/internals/shared-store.md` describes
+//! Runs the jobs of a store that several instances use. `hosts/spin/shared-store.md` describes
 //! the design.
 
 mod compaction;

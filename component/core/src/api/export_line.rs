@@ -1,4 +1,4 @@
-//! The lines of an export, as described in `docs/guides/backup.md`.
+//! The lines of an export, as described in `docs/reference/http-api.md`.
 
 use std::rc::Rc;
 

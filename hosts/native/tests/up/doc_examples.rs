@@ -95,14 +95,14 @@ fn run_page(page: &Path, examples: &[Example]) {
     }
 }
 
-/// Returns the pages that may have examples. The first two must have some.
+/// Returns the pages that may have examples. The first must have some.
 fn pages() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let guides = fs::read_dir(root.join("docs/guides")).expect("the guides exist");
     let guides = guides.map(|entry| entry.expect("the directory is readable").path());
     let mut guides: Vec<PathBuf> = guides.filter(|path| path.extension().is_some_and(|it| it == "md")).collect();
     guides.sort();
-    ["README.md", "docs/getting-started.md"].map(|page| root.join(page)).into_iter().chain(guides).collect()
+    std::iter::once(root.join("README.md")).chain(guides).collect()
 }
 
 /// Returns the arguments of each `dayfly` command in an `sh` block.
@@ -120,7 +120,7 @@ fn examples_print_the_documented_output() {
     for (index, page) in pages().iter().enumerate() {
         let examples = parse(&fs::read_to_string(page).expect("the page is readable"));
         if examples.is_empty() {
-            assert!(index >= 2, "{} has no example", page.display());
+            assert!(index >= 1, "{} has no example", page.display());
         } else {
             run_page(page, &examples);
         }

@@ -1,0 +1,85 @@
+// Follows the pages of the manual that build something on Node.
+
+import assert from "node:assert/strict";
+import { mkdirSync, symlinkSync, writeFileSync } from "node:fs";
+import { test } from "node:test";
+import { Dayfly } from "dayfly-embedded";
+import Redis from "ioredis";
+import { Dayfly as Client } from "../../../clients/js/src/index.js";
+import { eventually, freePort, setting, start, TOKEN_KEYS, up } from "../../../clients/js/test/servers.js";
+import { scratchDirectory } from "./databases.js";
+import { blocks, linkPackages } from "./pages.js";
+import { ROOT, runIn } from "./tarball.js";
+
+const cwd = scratchDirectory();
+mkdirSync(`${cwd}/node_modules`);
+symlinkSync(ROOT, `${cwd}/node_modules/dayfly-embedded`);
+symlinkSync(`${ROOT}/../../clients/js`, `${cwd}/node_modules/dayfly`);
+linkPackages(cwd, "express", "express-rate-limit", "express-session", "ioredis");
+
+function save(name, page) {
+  writeFileSync(`${cwd}/${name}`, blocks(page)[0]);
+  return name;
+}
+
+test("Getting started", async (t) => {
+  const app = save("app.mjs", "getting-started.md");
+  const [first, second] = [await freePort(), await freePort()];
+  const run = (port, env = {}) => start(t, process.execPath, [app, port], { cwd, env, ready: /(http:\S+)/ });
+  let site = await run(first);
+  const login = await fetch(`${site.url}login/anna`, { redirect: "manual" });
+  const headers = { cookie: login.headers.get("set-cookie").split(";")[0] };
+  const visit = async ({ url }) => (await fetch(url, { headers })).json();
+  assert.deepEqual(await visit(site), { visits: 1, user: "anna", isSale: false });
+  assert.match(await (await fetch(`${site.url}db/`)).text(), /<title>Dayfly/);
+  await new Client(`${site.url}db`).lwwregister("flags/sale").set(true);
+  assert.deepEqual(await site.end("SIGINT"), [0, null]);
+
+  const env = { DAYFLY_BROKER: setting("DAYFLY_TEST_BROKER") };
+  site = await run(first, env);
+  assert.deepEqual(await visit(site), { visits: 2, user: "anna", isSale: true });
+  const other = await run(second, env);
+  assert.deepEqual(await visit(other), { visits: 3, user: "anna", isSale: true });
+  assert.deepEqual(await site.end("SIGINT"), [0, null]);
+  const statuses = [];
+  for (let count = 0; count < 21; count++) statuses.push((await fetch(other.url, { headers })).status);
+  assert.deepEqual([statuses[0], statuses[20]], [200, 429]);
+});
+
+test("Testing your application", () => {
+  const args = ["-u", "NODE_TEST_CONTEXT", process.execPath, "--test-reporter=tap"];
+  assert.match(runIn(cwd, "env", ...args, save("code.test.mjs", "guides/testing.md")), /^# pass 1$/m);
+});
+
+test("Live pages in a browser gives each user their own keys", async (t) => {
+  const { tokenFor } = await import(`${cwd}/${save("token.mjs", "guides/browsers.md")}`);
+  const database = new Dayfly({ env: {}, tokenKeys: TOKEN_KEYS, log() {} });
+  t.after(() => database.close());
+  process.env.DAYFLY_TOKEN_KEYS = TOKEN_KEYS;
+  t.after(() => delete process.env.DAYFLY_TOKEN_KEYS);
+  const db = new Client(await database.listen(0), { token: () => tokenFor("ann") });
+  assert.equal(await db.gcounter("users/ann/likes").increment(), 1);
+  assert.equal(await db.lwwregister("flags/sale").get(), null);
+  await assert.rejects(db.gcounter("users/anna/likes").get(), { code: "forbidden" });
+  await assert.rejects(db.lwwregister("flags/sale").set(true), { code: "forbidden" });
+});
+
+test("Moving data copies Redis, also twice", async (t) => {
+  const [port, { url }] = [await freePort(), await up(t, "--replicas", "1")];
+  await start(t, "redis-server", ["--bind", "127.0.0.1", "--port", port, "--save", ""], { ready: /(Ready) to accept/ });
+  const redis = new Redis(port);
+  await redis.mset({ name: "é", "count:up": "9007199254740993", "count:down": -2, "count:none": 0 });
+  await redis.multi().hset("user", { a: "1", b: "x" }).sadd("tags", "red").expire("tags", 500).lpush("list", 1).exec();
+  redis.disconnect();
+  const command = [`REDIS_URL=127.0.0.1:${port}`, `DAYFLY_URL=${url}`, process.execPath];
+  for (let run = 0; run < 2; run++) runIn(cwd, "env", ...command, save("move.mjs", "guides/moving-data.md"));
+
+  const db = new Client(url);
+  await eventually(async () => assert.equal(await db.lwwregister("name").get(), "é"));
+  assert.equal(await db.pncounter("count:up").get(), 9007199254740993n);
+  assert.equal(await db.pncounter("count:down").get(), -2);
+  assert.deepEqual(await db.map("user").get(), { a: { lwwregister: "1" }, b: { lwwregister: "x" } });
+  const tags = await db.orset("tags").read();
+  assert.deepEqual(tags.value, ["red"]);
+  assert.ok(tags.expiresAt > Date.now() && tags.expiresAt <= Date.now() + 500_000);
+});
