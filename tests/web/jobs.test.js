@@ -86,10 +86,10 @@ test("the console's backups", async (t) => {
   for (const db of [from, to]) await db.trigger("t").define(trigger);
   await from.gcounter("n").increment(2n ** 63n + 1n);
   await from.gcounter("fired").until(1);
-  await from.orset("é\u2028").add(
-    Array.from({ length: 3000 }, (_, number) => number),
-    { expiresIn: 600 },
-  );
+  for (let first = 0; first < 3000; first += 500) {
+    const elements = Array.from({ length: 500 }, (_, offset) => first + offset);
+    await from.orset("é\u2028").add(elements, { expiresIn: 600, minimal: true });
+  }
   const text = await readFile(await download(await open(source.url)), "utf8");
   const page = await open(target.url);
   const restoreFrom = (content) => restore(page, { name: "b", mimeType: "text/plain", buffer: Buffer.from(content) });
@@ -116,9 +116,11 @@ test("the console's backups", async (t) => {
   await t.test("restore every digit and TTL, and fire no trigger twice", async () => {
     await restoreFrom(`\ufeff${text.replaceAll("\n", "\r\n")}`);
     await shows(page, "#backup-state", /^Restored 3,003 items/);
+    // The target's trigger has the same definition, and so keeps its id.
+    const withoutId = (line) => line.replace(/"id":"\w+"/, "");
     const restored = [];
-    for await (const line of to.export()) restored.push(`${line}\n`);
-    assert.equal(restored.join(""), text);
+    for await (const line of to.export()) restored.push(withoutId(line));
+    assert.deepEqual(restored, text.trimEnd().split("\n").map(withoutId));
   });
 
   assert.deepEqual(open.faults, []);

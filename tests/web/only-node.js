@@ -12,7 +12,7 @@ import { browse, download, restore, ROOT, shows } from "./browser.js";
 const scratch = mkdtempSync(`${tmpdir()}/dayfly-only-node-`);
 after(() => rmSync(scratch, { recursive: true }));
 const env = {
-  ...Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^DAYFLY/.test(name))),
+  ...Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("DAYFLY"))),
   NEXT_TELEMETRY_DISABLED: "1",
   WRANGLER_SEND_METRICS: "false",
   WRANGLER_HIDE_BANNER: "true",
