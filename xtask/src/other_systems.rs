@@ -103,7 +103,8 @@ impl<'a> CrossCompiler<'a> {
         // Apple's SDK is not free. These stubs let the linker leave its symbols undefined.
         let stubs = self.workspace.root.join(TESTS).join("macos-stubs");
         let flags = format!("-L{0} -Lframework={0} -Clink-arg=-Wl,-undefined,dynamic_lookup", stubs.display());
-        build.env("CARGO_TARGET_AARCH64_APPLE_DARWIN_RUSTFLAGS", flags);
+        // Debian's Rust lacks the tool that strips programs for macOS.
+        build.env("CARGO_TARGET_AARCH64_APPLE_DARWIN_RUSTFLAGS", flags + " -Cstrip=none");
         Ok(build)
     }
 

@@ -324,8 +324,7 @@ impl PartDirectory {
             if entries.any(|entry| entry.is_ok_and(|entry| entry.file_name() != LOCK)) {
                 return Ok(());
             }
-            fs::remove_file(self.path().join(LOCK))?;
-            fs::remove_dir(self.path())
+            self.lock.remove_directory()
         });
         removed.map_err(|error| failed(self.path(), "cannot be removed", &error))
     }

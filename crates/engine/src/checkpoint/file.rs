@@ -95,11 +95,11 @@ pub(super) fn exists_with_size(path: &Path, part: &Part) -> bool {
 /// Writes part files and syncs them to disk. After an error, some of the files may exist.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 pub(super) fn write_all(directory: &Path, files: &[(PathBuf, &Part, Hash)]) -> io::Result<()> {
+    // Open the directory first, because `syncfs` only reports write errors that occur after the
+    // open.
+    let opened = open_directory(directory)?;
     #[cfg(target_os = "linux")]
-    if files.len() > FLUSHED_SINGLY_MAX {
-        // Open the directory first, because `syncfs` only reports write errors that occur after the
-        // open.
-        let opened = File::open(directory)?;
+    if let Some(opened) = opened.filter(|_| files.len() > FLUSHED_SINGLY_MAX) {
         files.iter().try_for_each(|(path, part, hash)| write(path, part, hash).map(drop))?;
         return Ok(rustix::fs::syncfs(opened)?);
     }
@@ -118,5 +118,10 @@ fn write(path: &Path, part: &Part, hash: &Hash) -> io::Result<File> {
 /// Makes the names in a directory durable. Windows has no such call, and NTFS journals them in
 /// order.
 pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
-    if cfg!(windows) { Ok(()) } else { File::open(directory)?.sync_all() }
+    open_directory(directory)?.map_or(Ok(()), |opened| opened.sync_all())
+}
+
+/// Returns `None` on Windows, where a directory cannot be opened as a file.
+fn open_directory(directory: &Path) -> io::Result<Option<File>> {
+    if cfg!(windows) { Ok(None) } else { File::open(directory).map(Some) }
 }

@@ -2,8 +2,9 @@
 //! messages.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use super::{CheckpointError, failed};
 
@@ -21,13 +22,13 @@ const WRITE_TEST_BYTES: usize = 64 * 1024;
 #[derive(Debug)]
 pub struct DirectoryLock {
     path: PathBuf,
-    file: File,
+    /// `None` once the directory has been removed.
+    file: Mutex<Option<File>>,
 }
 
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
-        // Closing is not enough: a child process that is just starting shares the open file.
-        let _ = self.file.unlock();
+        self.release();
     }
 }
 
@@ -70,7 +71,7 @@ impl DirectoryLock {
         // Ignore write errors: the contents are informational, and the lock works even on a full
         // disk.
         let _ = file.set_len(0).and_then(|()| writeln!(file, "{} {}", std::process::id(), contents.name));
-        Ok(Some(Self { path: path.to_owned(), file }))
+        Ok(Some(Self { path: path.to_owned(), file: Mutex::new(Some(file)) }))
     }
 
     /// Returns the path of the locked directory.
@@ -90,6 +91,21 @@ impl DirectoryLock {
         });
         let removed = fs::remove_file(&trial);
         written.and(removed).map_err(|error| failed(&self.path, "cannot be written", &error))
+    }
+
+    /// Removes the directory, which must hold only the lock file.
+    pub(super) fn remove_directory(&self) -> io::Result<()> {
+        fs::remove_file(self.path.join(LOCK))?;
+        // Windows may keep a removed file in its directory until the file is closed.
+        self.release();
+        fs::remove_dir(&self.path)
+    }
+
+    fn release(&self) {
+        if let Some(file) = self.file.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            // Closing is not enough: a child process that is just starting shares the open file.
+            let _ = file.unlock();
+        }
     }
 }
 
@@ -195,7 +211,7 @@ mod tests {
     fn lock_is_released_although_a_child_process_shares_its_file() {
         let path = std::env::temp_dir().join(format!("dayfly-lock-{}", std::process::id()));
         let lock = DirectoryLock::take(&path).unwrap();
-        let _inherited = lock.file.try_clone().unwrap();
+        let _inherited = lock.file.lock().unwrap().as_ref().unwrap().try_clone().unwrap();
         drop(lock);
         let again = DirectoryLock::take(&path);
         fs::remove_dir_all(&path).unwrap();
