@@ -61,7 +61,7 @@ impl Ttls {
         entries.filter(|entry| !used.contains(&entry.dot)).collect()
     }
 
-    /// Like [`Self::unused`], without the entries whose values a collection may have removed here
+    /// Like `unused`, without the entries whose values a collection may have removed here
     /// but not yet at a peer.
     pub fn removable(&self, store: &Store, cell: &Cell) -> Vec<Dot> {
         let is_recent = |entry: &TtlEntry| {
