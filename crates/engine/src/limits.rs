@@ -170,6 +170,13 @@ impl Limits {
         self.compiler_with(|config| target.apply(config))
     }
 
+    /// Like [`Self::compiler`], for code that runs elsewhere. The engine needs no pool, which would
+    /// reserve terabytes of address space.
+    #[cfg(feature = "compiler")]
+    pub(crate) fn precompiler(&self, target: Target) -> Result<Engine, RuntimeError> {
+        self.compiler_with(|config| target.apply(config.allocation_strategy(InstanceAllocationStrategy::OnDemand)))
+    }
+
     /// Creates an engine that compiles for the target that `set_target` configures.
     #[cfg(feature = "compiler")]
     pub(crate) fn compiler_with(

@@ -86,7 +86,7 @@ impl Runtime {
     pub fn precompile(component: &[u8], limits: Limits, target: Target) -> Result<Artefact, RuntimeError> {
         limits.check()?;
         let code = limits
-            .compiler(target)?
+            .precompiler(target)?
             .precompile_component(component)
             .map_err(|error| RuntimeError::Compile(format!("{error:#}")))?;
         Ok(Artefact { component_hash: crate::artefact::hash_hex(component), code })
