@@ -29,7 +29,7 @@ async function checkDirectory(t, start, afterWrite) {
   }
 }
 
-/** `system` has the commands `dayfly` and `node`, and converts a path of this machine with `path`. */
+/** `system` has the commands `dayfly` and `node`, and converts a local path with `path`. */
 export function testDirectories(name, system) {
   const directory = () => mkdtempSync(`${SCRATCH}/data é `);
 

@@ -233,8 +233,8 @@ enum PackageKind {
         #[arg(long)]
         arm64: bool,
     },
-    /// Build the packages that run on every system: the npm packages dayfly and dayfly-embedded, and
-    /// the Python client. Needs only Rust, Node.js and Python.
+    /// Build the packages that run on every system: the npm packages dayfly and dayfly-embedded,
+    /// and the Python client. Needs only Rust, Node.js and Python.
     Portable,
     /// Build only the npm package with an embedded replica: target/package/dayfly-embedded-VERSION.tgz.
     Embedded,

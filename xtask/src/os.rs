@@ -53,7 +53,7 @@ mod imp {
         Ok(())
     }
 
-    /// Windows cannot replace a process. The program gets Ctrl-C too, so this one only waits for it.
+    /// Windows cannot replace a process. The program gets Ctrl-C too, so this one only waits.
     pub fn exec(command: &mut Command) -> io::Error {
         match ctrlc::set_handler(|| {}).map_err(io::Error::other).and_then(|()| command.status()) {
             Ok(status) => std::process::exit(status.code().unwrap_or(1)),

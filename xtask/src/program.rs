@@ -96,8 +96,8 @@ fn run_beside_component(
 ) -> Result<()> {
     let build_component = || BuiltComponent::build_as(workspace, toolchain, profile);
     if is_toolchain_forced || cfg!(windows) {
-        // Cargo would keep a component that another toolchain has built. On Windows, the build script
-        // might have to replace the running xtask.
+        // Cargo would keep a component that another toolchain has built. On Windows, the build
+        // script might have to replace the running xtask.
         return command::run(cargo.env(component::VARIABLE, build_component()?.path));
     }
     // `dayfly-embed` builds the component too, but cargo would start it last. Much of that build

@@ -7,7 +7,7 @@ import { checkOptions } from "./base/error.js";
 const RIGHTS = ["read", "write", "delete", "watch", "admin"];
 const SECRET_BYTES_MIN = 32;
 const LIFETIME_MAX_SECONDS = 365 * 86_400;
-/** Precedes the 32 bytes of an Ed25519 private key in PKCS #8, the only plain format that can be imported. */
+/** Precedes an Ed25519 private key in PKCS #8. Web Crypto cannot import the raw 32 bytes. */
 const PKCS8_PREFIX = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
 export function makeKey() {

@@ -1,6 +1,6 @@
 // Converts between a stored on/off flag and the percentage of users for whom it is on.
 
-/** Returns undefined for a flag with other values, or with a rollout that one number cannot describe. */
+/** Returns undefined if the flag has other values, or one number cannot describe its rollout. */
 export function percentOf(/** @type {any} */ stored) {
   if (typeof stored === "boolean") return stored ? 100 : 0;
   const { value, rollout = [], overrides: _, ...unknown } = stored ?? {};

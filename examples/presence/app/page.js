@@ -9,7 +9,7 @@ const db = new Dayfly(DAYFLY_URL, { token: () => makeToken(DAYFLY_TOKEN_KEYS, { 
 export default async function Page({ searchParams }) {
   await connection();
   const { name = "guest" } = await searchParams;
-  // The first paint has these values. If the database is down, the browser's watches supply them later.
+  // The first paint has these values. If the database is down, the watches supply them later.
   const [online, isParty] = await Promise.all([db.orset("online").get(), db.lwwregister("flags/party").get()]).catch(
     () => [[], false],
   );

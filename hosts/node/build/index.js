@@ -70,7 +70,7 @@ async function writePackage(/** @type {Uint8Array} */ replica, /** @type {Uint8A
   for (const path of [...filesIn("generated"), ...filesIn("dist")]) if (!written.has(resolve(path))) rmSync(path);
 }
 
-/** Returns a module with the files of the web console, by the paths at which the binary serves them. */
+/** Returns a module with the console's files, by the paths at which the binary serves them. */
 function consoleModule() {
   /** @type {Record<string, string>} */
   const files = {};

@@ -2,8 +2,8 @@
 //
 // Node has no file locks. Instead, each holder listens on a Unix socket in the directory, which the
 // kernel closes when the process dies. It then connects to the sockets of the others, so of two
-// replicas that start together, at least one sees the other. On Windows, the socket is a named pipe,
-// and an empty file of the same name stands for it in the directory.
+// replicas that start together, at least one sees the other. On Windows, the socket is a named
+// pipe, and an empty file of the same name stands for it in the directory.
 
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
@@ -71,7 +71,7 @@ function socketPath(/** @type {string} */ directory, /** @type {string} */ name)
   return IS_WINDOWS ? `\\\\.\\pipe\\${name}` : join(directory, name);
 }
 
-/** The name appears only once the socket listens, because other replicas delete those that do not. */
+/** The name appears only once the socket listens, because replicas delete those that do not. */
 async function listen(/** @type {string} */ directory, /** @type {string} */ name) {
   const path = socketPath(directory, IS_WINDOWS ? name : `.dayfly-new-${randomId()}`);
   const server = createServer((socket) => socket.destroy()).unref();

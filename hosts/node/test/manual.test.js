@@ -51,7 +51,7 @@ test("Testing your application", () => {
   assert.match(runIn(cwd, "env", ...args, save("code.test.mjs", "guides/testing.md")), /^# pass 1$/m);
 });
 
-test("Live pages in a browser gives each user their own keys", async (t) => {
+test("Live pages in a browser limits each user to their own keys", async (t) => {
   const { tokenFor } = await import(`${cwd}/${save("token.mjs", "guides/browsers.md")}`);
   const database = new Dayfly({ env: {}, tokenKeys: TOKEN_KEYS, log() {} });
   t.after(() => database.close());

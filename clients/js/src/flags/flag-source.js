@@ -30,7 +30,7 @@ export class FlagSource {
   #stop;
   /** @type {FlagStatus} */
   #status = "ready";
-  /** Requests are numbered as they start, so that a slow one cannot override a later one's status. */
+  /** Requests are numbered, so that a slow one cannot override a later one's status. */
   #requests = 0;
   #statusRequest = 0;
   /** @type {Map<string, string | undefined> | undefined} The text of each flag, by its name. */

@@ -29,7 +29,7 @@ export class LiveValue {
 
   state = () => this.#state;
 
-  /** A browser has six connections to a server for all its tabs, so a hidden tab gives up its own. */
+  /** All tabs share six connections to a server, so a hidden tab closes its own. */
   subscribe = (/** @type {() => void} */ notify) => {
     const page = Reflect.get(globalThis, "document");
     const follow = () => {

@@ -49,7 +49,7 @@ class FlagSource:
         self._requester = replace(client._requester, is_lenient=True).with_fresh(fresh)
         self._watcher = _impatient(client)
         self._status: FlagStatus = "ready"
-        # Requests are numbered as they start, so that a slow one cannot override a later one's status.
+        # Requests are numbered, so that a slow one cannot override a later one's status.
         self._requests = itertools.count(1)
         self._status_request = 0
         # The error that fails the initialization.
