@@ -1,6 +1,7 @@
 // Login sessions for any framework. They are documented in sessions.d.ts.
 
 import { ttlSeconds } from "./base/bounds.js";
+import { randomHex } from "./base/random.js";
 import { READ } from "./calls/claims.js";
 import { StoredSessions } from "./logins/stored-sessions.js";
 
@@ -23,8 +24,7 @@ export class Sessions {
   }
 
   async create(/** @type {object} */ data) {
-    const bytes = crypto.getRandomValues(new Uint8Array(ID_BYTES));
-    const id = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+    const id = randomHex(ID_BYTES);
     // No other call can know the id yet.
     await this.#stored.save(id, { text: toText(data), expiresIn: this.#expiresIn, isFirst: true, isLogin: true });
     return id;

@@ -1,6 +1,7 @@
 // Makes access tokens and their keys with Web Crypto. The API is documented in tokens.d.ts.
 
 import { checkOptions } from "./base/error.js";
+import { randomHex } from "./base/random.js";
 
 /** @typedef {import("../tokens.js").Grant} Grant */
 
@@ -85,10 +86,4 @@ function utf8(/** @type {string} */ text) {
 function base64Url(/** @type {Uint8Array} */ bytes) {
   const binary = Array.from(bytes, (byte) => String.fromCharCode(byte)).join("");
   return btoa(binary).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
-}
-
-function randomHex(/** @type {number} */ length) {
-  return Array.from(crypto.getRandomValues(new Uint8Array(length)), (byte) => byte.toString(16).padStart(2, "0")).join(
-    "",
-  );
 }
