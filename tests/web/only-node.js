@@ -3,10 +3,12 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { cpSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { cpSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { after, test } from "node:test";
 import { eventually, freePort, start } from "../../clients/js/test/servers.js";
+import { blocks } from "../../hosts/node/test/pages.js";
+import { develop, offline } from "../../hosts/node/test/workers/wrangler.js";
 import { browse, download, restore, ROOT, shows } from "./browser.js";
 
 const scratch = mkdtempSync(`${tmpdir()}/dayfly-only-node-`);
@@ -14,10 +16,7 @@ after(() => rmSync(scratch, { recursive: true }));
 const env = {
   ...Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("DAYFLY"))),
   NEXT_TELEMETRY_DISABLED: "1",
-  WRANGLER_SEND_METRICS: "false",
-  WRANGLER_HIDE_BANNER: "true",
-  CLOUDFLARE_CF_FETCH_ENABLED: "false",
-  XDG_CONFIG_HOME: scratch,
+  ...offline(scratch),
 };
 const shell = (cwd, line) => execFileSync("sh", ["-c", line], { cwd, env, encoding: "utf8" }).trim();
 
@@ -34,7 +33,7 @@ test("a day with only Node", async (t) => {
     `mkdir -p ${packages} && npm pack --silent --pack-destination ${packages} ${ROOT}/clients/js ${ROOT}/hosts/node`,
   );
   const cwd = copyExample("presence");
-  const setup = /```sh\n(.*?)npx dayfly-embedded/s.exec(readFileSync(`${cwd}/README.md`, "utf8"))[1];
+  const setup = blocks("examples/presence/README.md", "sh")[0].split("npx dayfly-embedded")[0];
   const [token, key] = shell(cwd, `set -e; ${setup} echo "$DAYFLY_TOKEN_KEYS"`).split("\n").slice(-2);
   const url = `http://127.0.0.1:${await freePort()}`;
   Object.assign(env, { DAYFLY_TOKEN_KEYS: key });
@@ -87,9 +86,7 @@ test("a day with only Node", async (t) => {
       worker,
       `npm install --legacy-peer-deps ${packages}/dayfly-embedded-*.tgz && echo DAYFLY_TOKEN_KEYS=${key} > .dev.vars`,
     );
-    const args = ["dev", "--local", "--ip", "127.0.0.1", "--port", "0", "--inspector-port", "0"];
-    const options = { cwd: worker, env, ready: /Ready on (http:[/\d.:]+)/, stop: "SIGTERM" };
-    const server = await start(t, `${ROOT}/hosts/node/node_modules/.bin/wrangler`, args, options);
+    const server = await develop(t, worker, { env });
     const page = await openConsole(`${server.url}/db`);
     await restore(page, backup);
     await shows(page, "#flags a", "party");

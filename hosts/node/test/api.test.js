@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
 import { text } from "node:stream/consumers";
 import { test } from "node:test";
 import { connect, Dayfly, JsonNumber } from "dayfly-embedded";
@@ -9,8 +8,7 @@ import { rateLimit } from "express-rate-limit";
 import session from "express-session";
 import { eventually, serve } from "../../../clients/js/test/servers.js";
 import { newCluster, open } from "./databases.js";
-
-const readDocs = (/** @type {string} */ page) => readFileSync(new URL(`../../../${page}`, import.meta.url), "utf8");
+import { blocks, readPage } from "./pages.js";
 
 for (const [mode, options] of Object.entries({ "in memory": {}, "with a broker": newCluster() })) {
   test(`the client's API ${mode}`, async (t) => {
@@ -172,16 +170,15 @@ test("options override variables, and invalid ones are named", async (t) => {
 });
 
 test("the declarations list exactly the documented settings", () => {
-  const rows = readDocs("docs/reference/settings.md").matchAll(/^\| `([\w-]+)`.*? \| [\w, ]*\bembedded\b[\w, ]* \|/gm);
+  const rows = readPage("docs/reference/settings.md").matchAll(/^\| `([\w-]+)`.*? \| [\w, ]*\bembedded\b[\w, ]* \|/gm);
   const documented = Array.from(rows, ([, name]) => name.replace(/-(.)/g, (_, letter) => letter.toUpperCase()));
-  const declared = /interface Settings [^}]*/.exec(readDocs("hosts/node/index.d.ts"))[0].match(/(?<=^ {2})\w+/gm);
+  const declared = /interface Settings [^}]*/.exec(readPage("hosts/node/index.d.ts"))[0].match(/(?<=^ {2})\w+/gm);
   assert.deepEqual(declared.sort(), documented.sort());
 });
 
 for (const page of ["README.md", "docs/guides/redis.md", "docs/guides/embedded.md", "hosts/node/README.md"]) {
   test(`the examples in ${page} return the documented values`, async () => {
-    const blocks = Array.from(readDocs(page).matchAll(/^```js\n(.*?)^```/gms), ([, block]) => block);
-    const code = (page.endsWith("redis.md") ? blocks.join("") : blocks[0])
+    const code = (page.endsWith("redis.md") ? blocks(page).join("") : blocks(page)[0])
       .replaceAll('Dayfly("http://127.0.0.1:8080")', "Dayfly()")
       .replace(/ from "dayfly(-embedded)?";/g, ` from "${import.meta.resolve("dayfly-embedded")}";`)
       .replace(/^(.*);\s\/\/ => (.*)$/gm, "results.push([$1, $2]);");

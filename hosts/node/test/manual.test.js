@@ -18,7 +18,7 @@ symlinkSync(`${ROOT}/../../clients/js`, `${cwd}/node_modules/dayfly`);
 linkPackages(cwd, "express", "express-rate-limit", "express-session", "ioredis");
 
 function save(name, page) {
-  writeFileSync(`${cwd}/${name}`, blocks(page)[0]);
+  writeFileSync(`${cwd}/${name}`, blocks(`docs/${page}`)[0]);
   return name;
 }
 

@@ -5,6 +5,7 @@ import { copyFileSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { start } from "../../../clients/js/test/servers.js";
 import { newCluster, scratchDirectory } from "./databases.js";
+import { readPage } from "./pages.js";
 import { installTarball, ROOT, runIn } from "./tarball.js";
 
 test("the packed package", async (t) => {
@@ -25,7 +26,7 @@ test("the packed package", async (t) => {
   });
 
   await t.test("runs from the guide's esbuild bundles, without node_modules", () => {
-    const commands = readFileSync(`${ROOT}/../../docs/guides/embedded.md`, "utf8").match(/(?<=^npx esbuild ).*/gm);
+    const commands = readPage("docs/guides/embedded.md").match(/(?<=^npx esbuild ).*/gm);
     assert.equal(commands.length, 2);
     const source = `import { connect } from "dayfly-embedded";
       connect(JSON.parse(process.argv[2])).then(async (db) => {

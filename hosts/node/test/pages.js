@@ -3,10 +3,13 @@
 import { readFileSync, symlinkSync } from "node:fs";
 import { ROOT } from "./tarball.js";
 
-/** Returns the code blocks in `language` of a page under docs/. */
+/** Returns a file of the repository. */
+export const readPage = (page) => readFileSync(`${ROOT}/../../${page}`, "utf8");
+
+/** Returns a page's code blocks in `language`. */
 export function blocks(page, language = "js") {
-  const text = readFileSync(`${ROOT}/../../docs/${page}`, "utf8");
-  return Array.from(text.matchAll(new RegExp(`^\`\`\`${language}\\n(.*?)^\`\`\``, "gms")), ([, block]) => block);
+  const fenced = new RegExp(`^\`\`\`${language}\\n(.*?)^\`\`\``, "gms");
+  return Array.from(readPage(page).matchAll(fenced), ([, block]) => block);
 }
 
 /** Makes packages of this one's node_modules available to the project in `cwd`. */

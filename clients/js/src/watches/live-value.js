@@ -7,7 +7,8 @@ import { sleep } from "../base/time.js";
  * @property {(options: import("../../index.js").WatchOptions) => AsyncIterable<unknown>} watch
  * @property {() => {transport: object, path: string}} _identity
  *
- * @typedef {{value?: unknown, error?: Error, connection: import("../../react.js").Connection}} LiveState
+ * @typedef {import("../../react.js").Connection} Connection
+ * @typedef {{value?: unknown, error?: Error, connection: Connection}} LiveState
  */
 
 /** @type {LiveState} */

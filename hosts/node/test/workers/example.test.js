@@ -1,27 +1,14 @@
 import assert from "node:assert/strict";
 import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
-import { makeToken, start, TOKEN_KEYS } from "../../../../clients/js/test/servers.js";
+import { makeToken, TOKEN_KEYS } from "../../../../clients/js/test/servers.js";
 import { scratchDirectory } from "../databases.js";
 import { blocks, linkPackages } from "../pages.js";
 import { installTarball, ROOT, runIn } from "../tarball.js";
 import { command } from "./workerd.js";
+import { develop, offline, WRANGLER } from "./wrangler.js";
 
-const WRANGLER = `${ROOT}/node_modules/.bin/wrangler`;
-
-// Wrangler must contact no one. Its banner checks for updates.
-Object.assign(process.env, {
-  WRANGLER_SEND_METRICS: "false",
-  WRANGLER_SEND_ERROR_REPORTS: "false",
-  WRANGLER_HIDE_BANNER: "true",
-  CLOUDFLARE_CF_FETCH_ENABLED: "false",
-  XDG_CONFIG_HOME: scratchDirectory(),
-});
-
-function develop(t, cwd) {
-  const args = ["dev", "--local", "--ip", "127.0.0.1", "--port", "0", "--inspector-port", "0"];
-  return start(t, WRANGLER, args, { cwd, ready: /Ready on (http:[/\d.:]+)/, stop: "SIGTERM" });
-}
+Object.assign(process.env, offline(scratchDirectory()));
 
 test("the example, with the packed package", async (t) => {
   const cwd = scratchDirectory();
@@ -64,7 +51,7 @@ test("the example, with the packed package", async (t) => {
 
 test("the manual's Workers", async (t) => {
   const cwd = scratchDirectory();
-  const [configuration] = blocks("guides/workers.md", "toml");
+  const [configuration] = blocks("docs/guides/workers.md", "toml");
   writeFileSync(`${cwd}/package.json`, "{}");
   installTarball(cwd);
   linkPackages(cwd, "hono");
@@ -75,12 +62,12 @@ test("the manual's Workers", async (t) => {
   }
 
   await t.test("count visits", async (t) => {
-    const { url } = await run(t, blocks("guides/workers.md")[0]);
+    const { url } = await run(t, blocks("docs/guides/workers.md")[0]);
     for (const count of [1, 2]) assert.equal(await (await fetch(url)).json(), count);
   });
 
   await t.test("log in with Hono, and limit the attempts", async (t) => {
-    const { url } = await run(t, blocks("guides/hono.md")[0]);
+    const { url } = await run(t, blocks("docs/guides/hono.md")[0]);
     const post = (path, headers) => fetch(url + path, { method: "POST", headers });
     assert.equal((await fetch(url)).status, 401);
     assert.equal((await post("/logout")).status, 200);
@@ -93,8 +80,8 @@ test("the manual's Workers", async (t) => {
   });
 
   await t.test("copy Workers KV", async (t) => {
-    const [setup] = blocks("guides/workers.md")[0].split("export default");
-    const source = `${setup}${blocks("guides/moving-data.md")[1].replace("export ", "")}
+    const [setup] = blocks("docs/guides/workers.md")[0].split("export default");
+    const source = `${setup}${blocks("docs/guides/moving-data.md")[1].replace("export ", "")}
       export default {
         async fetch() {
           for (let n = 0; n < 201; n++) await env.KV.put("kv/" + n, "é" + n, n ? {} : { expirationTtl: 500 });
