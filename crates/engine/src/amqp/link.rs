@@ -44,9 +44,6 @@ const FLUSH_MAX: Duration = Duration::from_secs(1);
 /// broker about half as much as a delivery, and delaying them blocks no client.
 const ACK_DELAY: Duration = Duration::from_millis(20);
 const ACKS_MAX: usize = 64;
-/// Maximum time for which deliveries are deferred after a publish. The broker delivers a replica's
-/// own frame before confirming it, and handling that delivery first would delay the waiting client.
-const CONFIRM_FIRST_MAX: Duration = Duration::from_millis(2);
 /// Polling interval while waiting for the previous consumer to release the inbox.
 const TAKE_OVER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -63,9 +60,6 @@ pub(super) struct AmqpLink {
     /// The open channels, or `None` once the link is broken or closed.
     channels: Option<LinkChannels>,
     outcomes: ConfirmTracker,
-    /// Until this timer fires, incoming messages do not wake the task, so that a pending publish
-    /// confirm is handled first. See [`CONFIRM_FIRST_MAX`].
-    confirm_first_until: Option<Pin<Box<Sleep>>>,
     ack_tracker: AckTracker,
     /// Delivery tags of processed messages whose acknowledgement has not been sent yet.
     pending_acks: Vec<u64>,
@@ -152,7 +146,6 @@ pub(super) async fn open(
         birth,
         channels: Some(LinkChannels { publisher, connection, consume, inbox, combiner, anyone, serves_anyone }),
         outcomes: ConfirmTracker::new(),
-        confirm_first_until: None,
         ack_tracker: AckTracker::default(),
         pending_acks: Vec::new(),
         acknowledge_at: None,
@@ -235,16 +228,9 @@ impl AmqpLink {
         if self.acknowledge_at.as_mut().is_some_and(|at| at.as_mut().poll(cx).is_ready()) {
             self.flush_acks();
         }
-        self.confirm_first_until.take_if(|until| until.as_mut().poll(cx).is_ready());
         if self.channels.is_some() {
             match self.outcomes.poll(cx) {
-                Ok(receipts) if !receipts.is_empty() => {
-                    self.confirm_first_until = None;
-                    return Poll::Ready(LinkEvent::Settled(receipts));
-                }
-                Ok(_) if self.confirm_first_until.is_some() => {
-                    self.poll_deliveries(&mut Context::from_waker(Waker::noop()))
-                }
+                Ok(receipts) if !receipts.is_empty() => return Poll::Ready(LinkEvent::Settled(receipts)),
                 Ok(_) => self.poll_deliveries(cx),
                 Err(error) => self.fail_with_lapin_error(&error, "publishing"),
             }
@@ -461,9 +447,6 @@ impl Link for AmqpLink {
     fn publish(&mut self, frames: Vec<Frame>) {
         let Some(channels) = &self.channels else { return };
         let logged = self.shared.config.log_bytes > 0;
-        if self.outcomes.is_empty() {
-            self.confirm_first_until = Some(Box::pin(sleep(CONFIRM_FIRST_MAX)));
-        }
         for frame in frames {
             self.outcomes.publish(&channels.publisher.channel, &self.shared.names, logged, frame);
         }
