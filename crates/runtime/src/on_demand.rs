@@ -71,8 +71,6 @@ pub fn adapt_link(link: LinkSettings) -> LinkSettings {
         // Spin drops instances without notice, and each abandoned inbox would slow every write.
         has_exclusive_inbox: true,
         hints: HINTS,
-        // WASI sockets lack the option.
-        has_nodelay: false,
         setup_ms: Some(SETUP_MS),
         ..link
     }

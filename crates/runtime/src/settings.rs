@@ -125,7 +125,6 @@ impl RuntimeSettings {
             inbox_expires_ms: self.shared.retention_ms,
             has_exclusive_inbox: false,
             hints: Hints::GENERAL,
-            has_nodelay: true,
             setup_ms: None,
         })
     }

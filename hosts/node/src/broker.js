@@ -96,6 +96,7 @@ class BrokerConnection {
       }
       if (error) return this.fail(error);
       this.#model = model;
+      coalesceWrites(Reflect.get(model.connection, "stream"));
       model.on("error", (cause) => this.fail(cause));
       model.on("close", (cause) => (cause ? this.fail(cause) : this.#emit({ tag: "closed" })));
       model.on("blocked", (reason) => this.#emit({ tag: "blocked", val: reason }));
@@ -147,6 +148,20 @@ class BrokerConnection {
       if (!this.#abort.signal.aborted) this.#report(events);
     });
   }
+}
+
+/**
+ * Joins consecutive writes into one system call. amqplib writes each AMQP frame by itself, and the
+ * broker would wake up for each.
+ * @param {import("node:net").Socket} socket
+ */
+function coalesceWrites(socket) {
+  const write = socket.write.bind(socket);
+  socket.write = (/** @type {Uint8Array} */ bytes) => {
+    socket.cork();
+    Promise.resolve().then(() => socket.uncork());
+    return write(bytes);
+  };
 }
 
 /**

@@ -156,8 +156,8 @@ impl AmqpSession {
 
     /// Sends an acknowledgement with the next outgoing frame, or after a delay.
     ///
-    /// WASI sockets have no `TCP_NODELAY`. After a small standalone ack, Nagle's algorithm would
-    /// hold back the next frame, possibly a write that a client is waiting for, by about 40 ms.
+    /// That saves a write to the socket. WASI sockets also have no `TCP_NODELAY`, so after a small
+    /// standalone ack, Nagle's algorithm would hold back the next frame by about 40 ms.
     pub(super) fn send_ack(&mut self, ack: Ack) {
         if self.writer.deferred_method(CONSUME, method(ack)) {
             self.deferred_acks += 1;

@@ -38,8 +38,6 @@ pub struct LinkSettings {
     pub has_exclusive_inbox: bool,
     /// The advice in error messages.
     pub hints: Hints,
-    /// Whether the socket has `TCP_NODELAY`. Otherwise acknowledgements wait for the next write.
-    pub has_nodelay: bool,
     /// How long a broker that has responded may then be silent until the queues are declared, if
     /// the default 10 s for the whole connection attempt are too long.
     pub setup_ms: Option<u64>,
@@ -157,9 +155,6 @@ impl SessionLink {
     /// Takes the commands that the host must perform next.
     pub fn take_commands(&mut self) -> Vec<TransportCommand> {
         if let Some(session) = &mut self.session {
-            if self.settings.has_nodelay {
-                session.writer.release();
-            }
             let bytes = session.outgoing();
             self.commands.extend((!bytes.is_empty()).then_some(TransportCommand::Write(bytes)));
             self.commands.extend(session.writer.take_commands());

@@ -24,11 +24,13 @@ pub(super) struct AmqpFrameWriter {
     frame_max: usize,
     /// The output for an AMQP library. If this is `Some`, nothing is encoded.
     commands: Option<Vec<TransportCommand>>,
+    /// Whether all of `commands` are held back until another one is added.
+    defers_commands: bool,
 }
 
 impl AmqpFrameWriter {
     pub(super) fn new(frame_max: usize) -> Self {
-        Self { bytes: Vec::new(), deferred: Vec::new(), frame_max, commands: None }
+        Self { bytes: Vec::new(), deferred: Vec::new(), frame_max, commands: None, defers_commands: false }
     }
 
     pub(super) fn for_library() -> Self {
@@ -40,7 +42,7 @@ impl AmqpFrameWriter {
     }
 
     pub(super) fn take_commands(&mut self) -> Vec<TransportCommand> {
-        self.commands.as_mut().map(std::mem::take).unwrap_or_default()
+        self.commands.as_mut().filter(|_| !self.defers_commands).map(std::mem::take).unwrap_or_default()
     }
 
     pub(super) fn set_frame_max(&mut self, frame_max: usize) {
@@ -52,24 +54,25 @@ impl AmqpFrameWriter {
         std::mem::take(&mut self.bytes)
     }
 
-    /// Returns whether no bytes are ready to be written. Deferred frames do not count.
+    /// Returns whether no output is ready. Deferred frames do not count.
     pub(super) fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
+        self.bytes.is_empty() && (self.defers_commands || self.commands.as_ref().is_none_or(Vec::is_empty))
     }
 
     /// Encodes a method. If no other output is pending, holds it back so that it is sent together
     /// with the next frame. Returns whether it was held back.
     pub(super) fn deferred_method(&mut self, channel: u16, class: AMQPClass) -> bool {
-        let is_alone = self.bytes.is_empty() && !self.is_library();
+        let is_alone = self.is_empty();
         self.method(channel, class);
         if is_alone {
-            self.deferred = std::mem::take(&mut self.bytes);
+            (self.deferred, self.defers_commands) = (std::mem::take(&mut self.bytes), true);
         }
         is_alone
     }
 
     /// Makes the deferred frames ready to be written.
     pub(super) fn release(&mut self) {
+        self.defers_commands = false;
         if self.bytes.is_empty() {
             self.bytes = std::mem::take(&mut self.deferred);
         }
@@ -81,6 +84,7 @@ impl AmqpFrameWriter {
     }
 
     pub(super) fn method(&mut self, channel: u16, class: AMQPClass) {
+        self.release();
         match &mut self.commands {
             Some(commands) => commands.extend(library::method_command(channel, class)),
             None => self.frame(&AMQPFrame::Method(channel, class)),
@@ -93,6 +97,7 @@ impl AmqpFrameWriter {
 
     /// Encodes a `basic.publish` with its header, splitting the body into as many frames as needed.
     pub(super) fn message(&mut self, channel: u16, publish: basic::Publish, properties: AMQPProperties, body: &[u8]) {
+        self.release();
         if let Some(commands) = &mut self.commands {
             return commands.push(TransportCommand::Call(channel, library::publish_call(&publish, &properties, body)));
         }

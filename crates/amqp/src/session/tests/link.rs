@@ -31,7 +31,6 @@ fn connecting_with(addresses: BrokerAddresses, setup_ms: Option<u64>) -> Session
         inbox_expires_ms,
         has_exclusive_inbox: false,
         hints,
-        has_nodelay: true,
         setup_ms,
     };
     let mut link = SessionLink::new(settings, LinkTransport::Library);
@@ -259,6 +258,24 @@ fn own_work_does_not_count_towards_a_probe() {
     assert!(link.is_probing());
     link.tick(5_000);
     assert!(matches!(taken(&mut link)[..], [SessionEvent::Broken(_)]));
+}
+
+#[test]
+fn ack_waits_for_the_next_publish_or_a_second() {
+    let mut link = connected();
+    let ack = |tag| Call(CONSUME, ChannelCall::Ack(Ack { tag, multiple: false }));
+    for tag in [1, 2] {
+        report(&mut link, CONSUME, ChannelReport::Delivered(delivery(tag)));
+    }
+    link.acknowledge(&[1]);
+    assert_eq!(link.take_commands(), []);
+    link.publish(frame(1, Route::Everyone, b"x"));
+    assert!(matches!(&link.take_commands()[..], [first, Call(PUBLISH, ChannelCall::Publish(_))] if *first == ack(1)));
+    link.acknowledge(&[2]);
+    assert_eq!((link.take_commands(), link.next_tick_ms()), (vec![], Some(1_000)));
+    link.tick(1_000);
+    assert_eq!(link.take_commands(), [ack(2)]);
+    assert_ne!(link.next_tick_ms(), Some(1_000));
 }
 
 #[test]
