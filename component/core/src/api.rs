@@ -53,7 +53,7 @@ pub(crate) use export::ExportQuery;
 pub(crate) use export_line::ExportLine;
 pub use gate::{AuthGate, Authorized};
 pub(crate) use header::if_none_match;
-pub(crate) use header::{BrokerNeed, Freshness};
+pub(crate) use header::{BrokerNeed, Freshness, ReturnPreference};
 pub(crate) use import::ImportBatch;
 pub(crate) use missing_key::explain_missing_key;
 pub(crate) use page::{KeysPage, MembersPage, NamesPage, ValuesPage};
@@ -169,10 +169,15 @@ pub(crate) enum WriteResponseKind {
     Value,
     /// No body, for `DELETE` and `prefer: return=minimal`. Used only for single operations.
     Minimal,
-    /// The number of operations applied. If `changes` is set (`prefer: return=representation`),
-    /// also whether each one changed the state. Errors carry the index of the failed operation in
-    /// [`RequestError::InBatch`].
-    Batch { changes: bool },
+    /// The number of operations applied, and what the client prefers to get too. Errors carry the
+    /// index of the failed operation in [`RequestError::InBatch`].
+    Batch(Option<ReturnPreference>),
+}
+
+impl WriteResponseKind {
+    fn reveals_values(self) -> bool {
+        !matches!(self, Self::Minimal | Self::Batch(None | Some(ReturnPreference::Minimal)))
+    }
 }
 
 /// Parses a request and performs all validation that needs no replica state. Never panics, and uses
@@ -269,7 +274,7 @@ mod tests {
             })
         );
         let batch = r#"[{"type":"gcounter","key":"visits","increment":3}]"#;
-        assert_eq!(post("/v1/batch", batch), Ok(increment(WriteResponseKind::Batch { changes: false })));
+        assert_eq!(post("/v1/batch", batch), Ok(increment(WriteResponseKind::Batch(None))));
         let page = KeysPage { prefix: "a/".into(), after: None, limit: 7, details: false };
         assert_eq!(get("/v1/keys?prefix=a%2F&limit=7"), Ok(CallKind::Keys(page)));
         let page = MembersPage { after: Some("eu-1".into()), limit: 1000 };
@@ -289,7 +294,7 @@ mod tests {
         assert_eq!(preferring("/v1/data/gset/k", r#"{"add":[]}"#), WriteResponseKind::Minimal);
         assert_eq!(
             preferring("/v1/batch", r#"[{"type":"gset","key":"k","add":[]}]"#),
-            WriteResponseKind::Batch { changes: false }
+            WriteResponseKind::Batch(Some(ReturnPreference::Minimal))
         );
     }
 
@@ -545,7 +550,7 @@ mod tests {
             match parse(&Request { method, path, query, headers, body }) {
                 Ok(ApiCall { kind: CallKind::Write { operations, response }, .. }) => {
                     prop_assert!((1..=BATCH_MAX_OPERATIONS).contains(&operations.len()));
-                    let is_batch = matches!(response, WriteResponseKind::Batch { .. });
+                    let is_batch = matches!(response, WriteResponseKind::Batch(_));
                     prop_assert!(is_batch || operations.len() == 1);
                     for (name, _, _) in operations {
                         prop_assert!(crate::types::operation::check_name(&name).is_ok());

@@ -10,7 +10,7 @@ use dayfly_crypto::{
 
 use super::group::{self, Group};
 use super::watch::{self, WatchList};
-use super::{ApiResponse, CallKind, ExportLine, WriteResponseKind, header, parse, scope};
+use super::{ApiResponse, CallKind, ExportLine, header, parse, scope};
 use crate::effect::Effects;
 use crate::error::{RequestError, quoted};
 use crate::http::{Request, Response};
@@ -264,7 +264,7 @@ fn check_rights(claims: &AccessClaims, request: &Request) -> Result<(), RequestE
                 {
                     on_key(Right::Delete, name, *data_type, ": expire would remove data that the token cannot read")?;
                 }
-                if matches!(response, WriteResponseKind::Value | WriteResponseKind::Batch { changes: true }) {
+                if response.reveals_values() {
                     on_key(
                         Right::Read,
                         name,

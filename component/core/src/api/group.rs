@@ -86,12 +86,18 @@ impl GroupKind {
             return Err(RequestError::BadRequest(reason.into()));
         }
         // A nested group is never parsed, and a call cannot set its own scope.
-        let call = if is_group(request) { None } else { Some(super::parse_unscoped(request)?) };
-        call.filter(|call| !request.is_head() && self.accepts(&call.kind)).ok_or_else(|| {
-            RequestError::BadRequest(match self {
-                Self::Reads => format!("{READS_PATH} takes only the GET of a key, and POST /v1/read"),
-                Self::Writes => format!("{WRITES_PATH} takes only the POST or DELETE of a key, and POST /v1/batch"),
-            })
+        if is_group(request) {
+            return Err(self.unsupported_call());
+        }
+        let call = super::parse_unscoped(request);
+        let is_unsupported = call.as_ref().is_ok_and(|call| request.is_head() || !self.accepts(&call.kind));
+        if is_unsupported { Err(self.unsupported_call()) } else { call }
+    }
+
+    fn unsupported_call(self) -> RequestError {
+        RequestError::BadRequest(match self {
+            Self::Reads => format!("{READS_PATH} takes only the GET of a key, and POST /v1/read"),
+            Self::Writes => format!("{WRITES_PATH} takes only the POST or DELETE of a key, and POST /v1/batch"),
         })
     }
 

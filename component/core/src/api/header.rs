@@ -195,6 +195,8 @@ pub fn check_content_type(headers: &Headers) -> Result<(), RequestError> {
 pub enum ReturnPreference {
     Minimal,
     Representation,
+    /// The new value of each key of a batch.
+    Values,
 }
 
 /// Returns the name and value of each preference (RFC 7240, section 2).
@@ -219,6 +221,7 @@ pub fn preferred_return(headers: &Headers) -> Option<ReturnPreference> {
     match &*preference(headers, "return")?.to_ascii_lowercase() {
         "minimal" => Some(ReturnPreference::Minimal),
         "representation" => Some(ReturnPreference::Representation),
+        "values" => Some(ReturnPreference::Values),
         _ => None,
     }
 }

@@ -99,11 +99,11 @@ impl ApiResponse {
     }
 
     /// Builds the response to a multi-key read. A missing key is listed without a value.
-    pub fn read_many(store: &Store, keys: &[(String, DataType)]) -> Result<Self, RequestError> {
+    pub fn read_many<'k>(store: &Store, keys: impl Iterator<Item = (&'k str, DataType)>) -> Result<Self, RequestError> {
         let mut bytes = 0;
-        let items = keys.iter().map(|(name, data_type)| {
+        let items = keys.map(|(name, data_type)| {
             types::check_work(store)?;
-            let item = read(store, name, *data_type, RESPONSE_MAX_BYTES).ok_or(RequestError::ValueTooLarge)?;
+            let item = read(store, name, data_type, RESPONSE_MAX_BYTES).ok_or(RequestError::ValueTooLarge)?;
             bytes += item.len();
             if bytes > RESPONSE_MAX_BYTES { Err(RequestError::ResponseTooLarge) } else { Ok(item) }
         });
@@ -245,8 +245,8 @@ mod tests {
 
     #[test]
     fn several_keys_are_read_at_once() {
-        let keys = [("q".to_owned(), DataType::GCounter), ("absent".to_owned(), DataType::OrSet)];
-        let response = ApiResponse::read_many(&players(), &keys).unwrap();
+        let keys = [("q", DataType::GCounter), ("absent", DataType::OrSet)];
+        let response = ApiResponse::read_many(&players(), keys.into_iter()).unwrap();
         let body: Value = serde_json::from_slice(&response.body).unwrap();
         assert_eq!(body["values"][0]["value"], 9);
         assert_eq!(body["values"][1], json!({"key": "absent", "type": "orset"}));
@@ -258,9 +258,9 @@ mod tests {
         let names: Vec<String> = (0..100).map(|number| format!("{number:03}")).collect();
         let writes: Vec<_> = names.iter().map(|name| (&**name, DataType::LwwRegister, &*long)).collect();
         let store = store(&writes);
-        let keys: Vec<_> = names.iter().map(|name| (name.clone(), DataType::LwwRegister)).collect();
-        assert_eq!(ApiResponse::read_many(&store, &keys), Err(RequestError::ResponseTooLarge));
-        assert!(ApiResponse::read_many(&store, &keys[..60]).is_ok());
+        let keys = names.iter().map(|name| (&**name, DataType::LwwRegister));
+        assert_eq!(ApiResponse::read_many(&store, keys.clone()), Err(RequestError::ResponseTooLarge));
+        assert!(ApiResponse::read_many(&store, keys.take(60)).is_ok());
         let page = response(&store, "limit=1000");
         let listed = page["values"].as_array().map(Vec::len);
         assert!(

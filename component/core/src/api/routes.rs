@@ -344,8 +344,8 @@ fn delete(_: &Request, (type_name, segment): PathSegments<'_>) -> Result<CallKin
 }
 
 fn batch(request: &Request, _: PathSegments<'_>) -> Result<CallKind, RequestError> {
-    let changes = header::preferred_return(&request.headers) == Some(ReturnPreference::Representation);
-    Ok(CallKind::Write { operations: body::batch(request)?, response: WriteResponseKind::Batch { changes } })
+    let response = WriteResponseKind::Batch(header::preferred_return(&request.headers));
+    Ok(CallKind::Write { operations: body::batch(request)?, response })
 }
 
 fn read_view(request: &Request, (_, segment): PathSegments<'_>) -> Result<CallKind, RequestError> {

@@ -7,6 +7,7 @@ use crate::api::response::RESPONSE_MAX_BYTES;
 use crate::error::RequestError;
 use crate::store::Store;
 use crate::types;
+use crate::types::operation::Operation;
 use crate::types::paging::{self, PageWindow, ValuePage};
 use crate::values::cell::DataType;
 
@@ -72,6 +73,15 @@ impl ApiResponse {
         }
         let exists = has_expire.then(|| page.json.is_some().to_string());
         Self::page(store, name, data_type, page).with_member("exists", exists)
+    }
+
+    /// Builds the response to an applied batch, with the values of its keys if they fit.
+    pub fn applied_with_values(store: &Store, operations: &[(String, DataType, Operation)], max_bytes: usize) -> Self {
+        let values = Self::read_many(store, operations.iter().map(|(name, data_type, _)| (&**name, *data_type)));
+        match values.map(|it| it.with_member("applied", Some(operations.len().to_string()))) {
+            Ok(response) if response.body.len() <= max_bytes => response,
+            Ok(_) | Err(_) => Self::applied(operations.len(), None),
+        }
     }
 
     /// Appends a member to the JSON object in the body, if `json` is given.

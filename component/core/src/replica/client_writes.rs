@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use super::node::writes::{AppliedWrite, FrameSharing};
 use super::{Replica, folding, idempotency, tokens, views};
+use crate::api::ReturnPreference::{Minimal, Representation, Values};
 use crate::api::{ApiResponse, SessionToken, WriteResponseKind};
 use crate::effect::FrameId;
 use crate::error::{RequestError, Wait};
@@ -23,7 +24,7 @@ use crate::wire::formats::Formats;
 impl Replica {
     pub(super) fn write(
         &mut self,
-        operations: Vec<(String, DataType, Operation)>,
+        mut operations: Vec<(String, DataType, Operation)>,
         (kind, max_bytes): (WriteResponseKind, usize),
         mut context: SessionToken,
         (observed, mut idempotency_key, claim): (Option<Rc<ObservedContext>>, Option<IdempotencyKey>, &mut Option<u64>),
@@ -50,10 +51,8 @@ impl Replica {
         // applied.
         let can_abridge_later = || !self.node.repair.is_complete() && self.node.is_folding_supported(turn.now);
         context.check_room(writer).map_err(|full| if can_abridge_later() { RequestError::NotYet } else { full })?;
-        let first = operations.first().map(|(name, data_type, _)| (name.clone(), *data_type));
         let (count, key) = (operations.len(), idempotency_key.as_ref().map(|it| it.key.clone()));
-        let is_batch = matches!(kind, WriteResponseKind::Batch { .. });
-        let has_expire = operations.first().is_some_and(|(.., operation)| operation.has_expire());
+        let is_batch = matches!(kind, WriteResponseKind::Batch(_));
         let (mut after, changed) = match earlier {
             Some((_, false)) => return Err(RequestError::KeyReused),
             None if maybe_used.is_some_and(|it| it.is_outdated(&self.node.store)) => {
@@ -69,7 +68,7 @@ impl Replica {
                 (None, vec![false; count])
             }
             None => {
-                let applied = self.check_and_apply(operations, (observed, idempotency_key, claim), is_batch, turn);
+                let applied = self.check_and_apply(&mut operations, (observed, idempotency_key, claim), is_batch, turn);
                 let AppliedWrite { after, changed } = applied.map_err(|error| match key.clone() {
                     Some(key) => {
                         self.idempotency.reject((&mut self.node, &mut self.fresh_reads), key, error, *claim, turn)
@@ -89,22 +88,18 @@ impl Replica {
         let after = after.or_else(|| self.node.last_unconfirmed(turn));
         // A later frame can be confirmed although the one with the first attempt fails.
         let after = earlier.and_then(|(first, _)| self.node.outbox.sent_write(first)).map(|(id, _)| id).or(after);
-        let (name, data_type) = first.expect("a parsed write has an operation");
+        let (store, (name, data_type, first)) = (&self.node.store, &operations[0]);
         let mut response = match kind {
             WriteResponseKind::Value => {
                 // The client libraries that send sequenced keys also read the remaining pages.
                 let reads_pages =
                     is_newest || key.is_some_and(|key| IdempotencyKeyKind::of(&key) == IdempotencyKeyKind::Sequenced);
-                ApiResponse::written(
-                    &self.node.store,
-                    &name,
-                    data_type,
-                    has_expire,
-                    (!reads_pages).then_some(max_bytes),
-                )
+                ApiResponse::written(store, name, *data_type, first.has_expire(), (!reads_pages).then_some(max_bytes))
             }
             WriteResponseKind::Minimal => ApiResponse::no_content(),
-            WriteResponseKind::Batch { changes } => ApiResponse::applied(count, changes.then_some(&changed)),
+            WriteResponseKind::Batch(Some(Values)) => ApiResponse::applied_with_values(store, &operations, max_bytes),
+            WriteResponseKind::Batch(Some(Representation)) => ApiResponse::applied(count, Some(&changed)),
+            WriteResponseKind::Batch(None | Some(Minimal)) => ApiResponse::applied(count, None),
         };
         if let Some(seen) = self.node.store.seen(writer) {
             context.insert(writer, Seq(seen.max()));
@@ -116,7 +111,7 @@ impl Replica {
     /// Validates and applies a client write that is not a known retry.
     fn check_and_apply(
         &mut self,
-        mut operations: Vec<(String, DataType, Operation)>,
+        operations: &mut [(String, DataType, Operation)],
         (observed, idempotency_key, claim): (Option<Rc<ObservedContext>>, Option<IdempotencyKey>, &mut Option<u64>),
         is_batch: bool,
         turn: &mut Turn<'_>,
@@ -126,18 +121,18 @@ impl Replica {
             (None, Some(_)) => Formats::WITH_OBSERVED,
             (None, None) => Formats::default(),
         };
-        self.node.check_formats(&mut operations, header_formats, turn.now)?;
-        if let [(name, _, Operation::Record(catalog_kind, Some(definition)))] = &operations[..] {
+        self.node.check_formats(operations, header_formats, turn.now)?;
+        if let [(name, _, Operation::Record(catalog_kind, Some(definition)))] = &*operations {
             self.check_definition(*catalog_kind, name, definition, turn.now)?;
         }
-        self.claims.acquire(&mut self.node, &self.corrections, &mut operations, claim, turn)?;
+        self.claims.acquire(&mut self.node, &self.corrections, operations, claim, turn)?;
         if observed.is_some() {
             folding::expect_sums(&mut self.node, turn.now);
         }
-        if let ([operation], false) = (&operations[..], is_batch) {
+        if let ([operation], false) = (&*operations, is_batch) {
             self.deletions.admit(&self.node, operation, observed.as_ref(), *claim)?;
         }
-        self.node.apply(&operations, observed.as_deref(), idempotency_key, is_batch, turn)
+        self.node.apply(operations, observed.as_deref(), idempotency_key, is_batch, turn)
     }
 
     /// Validates a view or trigger definition against the local state, which request parsing cannot

@@ -14,6 +14,7 @@ use crate::effect::FrameId;
 use crate::error::RequestError;
 use crate::http::Request;
 use crate::time::Turn;
+use crate::types::operation::Operation;
 use crate::types::rights;
 use crate::values::cell::DataType;
 
@@ -27,15 +28,21 @@ const WRITE_OVERHEAD_BYTES: usize = 160;
 struct DeferredKeys(BTreeSet<(String, DataType)>);
 
 impl DeferredKeys {
-    fn admit(&self, call: ApiCall) -> Result<ApiCall, RequestError> {
-        let would_overtake = !self.0.is_empty() && written_keys(&call).any(|key| self.0.contains(&key));
-        if would_overtake { Err(RequestError::NotGrouped) } else { Ok(call) }
+    fn is_overtaken_by(&self, call: &ApiCall) -> bool {
+        !self.0.is_empty() && written_keys(call).any(|key| self.0.contains(&key))
     }
 }
 
+fn operations_of(call: &ApiCall) -> &[(String, DataType, Operation)] {
+    if let CallKind::Write { operations, .. } = &call.kind { operations } else { &[] }
+}
+
 fn written_keys(call: &ApiCall) -> impl Iterator<Item = (String, DataType)> {
-    let operations = if let CallKind::Write { operations, .. } = &call.kind { &operations[..] } else { &[] };
-    operations.iter().map(|(name, data_type, _)| (name.clone(), *data_type))
+    operations_of(call).iter().map(|(name, data_type, _)| (name.clone(), *data_type))
+}
+
+fn first_name(call: &Result<ApiCall, RequestError>) -> &str {
+    call.iter().flat_map(operations_of).next().map_or("", |(name, ..)| name)
 }
 
 impl Replica {
@@ -46,15 +53,21 @@ impl Replica {
         mut shared: ApiCall,
         turn: &mut Turn<'_>,
     ) -> (ApiResponse, Option<FrameId>) {
+        let calls: Vec<_> = group.calls.iter().map(|request| group.kind.parse_call(request)).collect();
         if group.kind == GroupKind::Writes {
             self.make_room_for(&group.calls, turn);
+            self.node.store.prefetch(&calls, first_name);
         }
         self.node.writer.sharing = FrameSharing::Undecided;
         let (mut results, mut after, mut has_written) = (GroupResults::default(), None, false);
         let mut deferred = DeferredKeys::default();
-        for request in &group.calls {
-            let call = group.kind.parse_call(request).and_then(|call| deferred.admit(call));
-            match call.and_then(|call| self.run_grouped(call, &shared, results.bytes(), turn)) {
+        for (request, call) in group.calls.iter().zip(calls) {
+            let outcome = match call {
+                Ok(call) if deferred.is_overtaken_by(&call) => Err(RequestError::NotGrouped),
+                Ok(call) => self.run_grouped(call, &shared, results.bytes(), turn),
+                Err(error) => Err(error),
+            };
+            match outcome {
                 Ok((mut response, frame)) => {
                     if let Some(token) = response.token.take() {
                         (shared.context, has_written) = (token, true);
@@ -87,24 +100,24 @@ impl Replica {
 
     fn run_grouped(
         &mut self,
-        call: ApiCall,
+        mut call: ApiCall,
         shared: &ApiCall,
         used_bytes: usize,
         turn: &mut Turn<'_>,
     ) -> Result<(ApiResponse, Option<FrameId>), RequestError> {
-        if used_bytes > RESULTS_MAX_BYTES || self.node.store.has_worked_long() || self.may_have_to_wait(&call.kind) {
+        if used_bytes > RESULTS_MAX_BYTES
+            || self.node.store.has_worked_long()
+            || self.may_have_to_wait(operations_of(&call))
+        {
             return Err(RequestError::NotGrouped);
         }
         let is_read = !matches!(call.kind, CallKind::Write { .. });
-        let call = ApiCall {
-            // The group has been checked against this token. A read adds it to its own.
-            after: if is_read { shared.after.clone() } else { None },
-            context: shared.context.clone(),
-            scope: shared.scope.clone(),
-            broker: shared.broker,
-            response_max_bytes: shared.response_max_bytes.map(|max| max.saturating_sub(used_bytes)),
-            ..call
-        };
+        // The group has been checked against this token. A read adds it to its own.
+        call.after = if is_read { shared.after.clone() } else { None };
+        call.context = shared.context.clone();
+        call.scope = shared.scope.clone();
+        call.broker = shared.broker;
+        call.response_max_bytes = shared.response_max_bytes.map(|max| max.saturating_sub(used_bytes));
         match self.handle_call(call, turn) {
             Err(RequestError::Pending(_)) => Err(RequestError::NotGrouped),
             Err(RequestError::ValueTooLarge) if used_bytes > 0 => Err(RequestError::NotGrouped),
@@ -113,9 +126,8 @@ impl Replica {
     }
 
     /// Returns whether a call may need a counter lease, or begin a deletion in slices.
-    fn may_have_to_wait(&self, call: &CallKind) -> bool {
-        let CallKind::Write { operations, .. } = call else { return false };
-        let is_sliced = matches!(&operations[..], [operation] if self.deletions.is_sliced(&self.node, operation));
+    fn may_have_to_wait(&self, operations: &[(String, DataType, Operation)]) -> bool {
+        let is_sliced = matches!(operations, [operation] if self.deletions.is_sliced(&self.node, operation));
         is_sliced || !rights::needed_by(operations).is_empty()
     }
 }

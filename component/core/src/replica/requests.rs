@@ -101,8 +101,8 @@ impl Replica {
                 }
             }
             CallKind::ReadMany(keys) => {
-                let response = ApiResponse::read_many(&self.node.store, &keys)?.with_etag();
                 let keys = keys.iter().map(|(name, data_type)| (&**name, *data_type));
+                let response = ApiResponse::read_many(&self.node.store, keys.clone())?.with_etag();
                 tokens::attach(&self.node, response, (call.context, call.after), keys, turn.now)
             }
             CallKind::Group(group) => {

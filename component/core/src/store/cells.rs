@@ -14,6 +14,9 @@ use crate::values::cell::Cell;
 const CELL_BYTES: usize = 64;
 /// Estimated overhead of allocating a name or a path.
 const ALLOCATION_BYTES: usize = 16;
+/// A smaller table fits the CPU's cache, where a plain search is cheap.
+const LARGE_CELLS_MIN: usize = 4_096;
+const RECENT_NAMES: usize = 1_024;
 
 /// The index and cached values of a cell that has at least one live entry.
 pub(super) struct CellState {
@@ -100,15 +103,16 @@ struct TouchedName<'a> {
 }
 
 impl<'a> TouchedName<'a> {
-    fn of(cell: &'a Cell) -> Self {
-        let bytes = cell.name.as_bytes();
-        Self { first: bytes.first().copied().unwrap_or_default(), bytes }
+    fn of(name: &'a str) -> Self {
+        Self { first: name.bytes().next().unwrap_or_default(), bytes: name.as_bytes() }
     }
 
     fn is_at_most(self, other: Self) -> bool {
         self.first.cmp(&other.first).then_with(|| compare(self.bytes, other.bytes)).is_le()
     }
 }
+
+type Hint = std::cell::Cell<BlockPosition>;
 
 /// A slab of cells. A removed cell stays readable until its number is reused.
 pub(super) struct CellTable {
@@ -118,13 +122,23 @@ pub(super) struct CellTable {
     sorted: Blocks<u32>,
     /// Where the last searches for an ordinary and for a reserved name ended. A request looks up
     /// the cells of its key many times, and only the first search has to compare many names.
-    hints: [std::cell::Cell<BlockPosition>; 2],
+    hints: [Hint; 2],
+    /// Where recent searches ended, by a hash of the name, because a batch returns to each of its
+    /// keys several times. Empty until the table is large.
+    recent: Vec<Hint>,
     bytes: usize,
 }
 
 impl Default for CellTable {
     fn default() -> Self {
-        Self { states: Pages::small(), free: Vec::new(), sorted: Blocks::new(), hints: Default::default(), bytes: 0 }
+        Self {
+            states: Pages::small(),
+            free: Vec::new(),
+            sorted: Blocks::new(),
+            hints: Default::default(),
+            recent: Vec::new(),
+            bytes: 0,
+        }
     }
 }
 
@@ -139,26 +153,40 @@ impl CellTable {
         self.bytes
     }
 
+    pub fn is_large(&self) -> bool {
+        !self.recent.is_empty()
+    }
+
     pub fn find(&self, cell: &Cell) -> Option<u32> {
         self.sorted.get(self.search(cell).ok()?)
     }
 
     /// Returns whether the last search ended so close to `cell` that finding it is cheap.
     pub fn is_near_last_search(&self, cell: &Cell) -> bool {
-        self.sorted.search_beside(self.hint_for(cell).get(), |number| self.compare(*number, cell)).is_some()
+        self.sorted.search_beside(self.hint_for(&cell.name).get(), |number| self.compare(*number, cell)).is_some()
     }
 
-    /// Returns where the names of these cells lie, for [`Self::resume_at`]. In a large table, that
-    /// is much faster than one search after another.
-    pub fn locate(&self, cells: &[Cell; LANES]) -> [BlockPosition; LANES] {
-        let read_name = |number| TouchedName::of(&self[number].cell);
-        let targets = cells.each_ref().map(TouchedName::of);
+    /// Returns where these names lie, for [`Self::resume_at`]. In a large table, that is much faster
+    /// than one search after another.
+    pub fn locate(&self, names: [&str; LANES]) -> [BlockPosition; LANES] {
+        let read_name = |number| TouchedName::of(&self[number].cell.name);
+        let targets = names.map(TouchedName::of);
         self.sorted.search_in_lockstep(read_name, |name, lane| name.is_at_most(targets[lane]))
     }
 
-    /// Makes the next search for `cell` begin at `place`, which may be stale.
-    pub fn resume_at(&self, cell: &Cell, place: BlockPosition) {
-        self.hint_for(cell).set(place);
+    /// Speeds up the coming searches for the names of these items.
+    pub fn prefetch<T>(&self, items: &[T], name_of: impl Fn(&T) -> &str) {
+        // More names would displace each other.
+        let count = items.len().min(self.recent.len() / 4);
+        for chunk in items[..count].as_chunks().0 {
+            let names = chunk.each_ref().map(&name_of);
+            std::iter::zip(names, self.locate(names)).for_each(|(name, place)| self.recent_for(name).set(place));
+        }
+    }
+
+    /// Makes the next search for `name` begin at `place`, which may be stale.
+    pub fn resume_at(&self, name: &str, place: BlockPosition) {
+        self.hint_for(name).set(place);
     }
 
     /// Iterates over the numbers of all cells, in order.
@@ -196,6 +224,9 @@ impl CellTable {
             None => self.states.push(state),
         };
         self.sorted.insert_at(place, number);
+        if self.states.len() == LARGE_CELLS_MIN {
+            self.recent.resize_with(RECENT_NAMES, Hint::default);
+        }
         number
     }
 
@@ -216,7 +247,18 @@ impl CellTable {
     }
 
     fn search(&self, cell: &Cell) -> Result<BlockPosition, BlockPosition> {
-        self.sorted.search_from(self.hint_for(cell), |number| self.compare(*number, cell))
+        let (hint, order) = (self.hint_for(&cell.name), |number: &u32| self.compare(*number, cell));
+        let found = self.sorted.search_beside(hint.get(), order).unwrap_or_else(|| match self.is_large() {
+            true => self.sorted.search_from(self.recent_for(&cell.name), order),
+            false => self.sorted.search(order),
+        });
+        hint.set(found.unwrap_or_else(|place| place));
+        found
+    }
+
+    fn recent_for(&self, name: &str) -> &Hint {
+        let hash = name.bytes().fold(0_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+        &self.recent[(hash ^ (hash >> 16)) as usize % RECENT_NAMES]
     }
 
     fn compare(&self, number: u32, cell: &Cell) -> Ordering {
@@ -224,8 +266,8 @@ impl CellTable {
         compare(other.name.as_bytes(), cell.name.as_bytes()).then_with(|| other.within_key().cmp(&cell.within_key()))
     }
 
-    fn hint_for(&self, cell: &Cell) -> &std::cell::Cell<BlockPosition> {
-        &self.hints[usize::from(cell.name.starts_with('\0'))]
+    fn hint_for(&self, name: &str) -> &Hint {
+        &self.hints[usize::from(name.starts_with('\0'))]
     }
 
     /// Asserts the order of the index and the size estimate.
@@ -270,11 +312,18 @@ mod tests {
 
         /// Small steps keep most searches near the hint, also across the borders of blocks.
         #[test]
-        fn table_matches_a_sorted_map(steps in prop::collection::vec(prop_oneof![4 => -6..7_i32, 1 => 0..1_500], 3_000)) {
+        fn table_matches_a_sorted_map(
+            steps in prop::collection::vec(prop_oneof![4 => -6..7_i32, 1 => 0..1_500], 3_000),
+            others in prop_oneof![Just(0), Just(LARGE_CELLS_MIN - 100)],
+        ) {
             let (mut table, mut model, mut at) = (CellTable::default(), BTreeMap::new(), 0_i32);
+            for cell in (0..others).map(|number| Cell::of_key(&format!("{number:04}"), DataType::GSet)) {
+                model.insert(cell.clone(), table.insert(&cell));
+            }
             for step in steps {
                 at = (at + step).rem_euclid(1_500);
                 let cell = Cell::of_key(&format!("{:03}", at / 3), DataType::GCounter).in_generation(at as u64 % 3);
+                table.prefetch(&vec![&cell; at as usize % 20], |it| &it.name);
                 prop_assert_eq!(table.find(&cell), model.get(&cell).copied());
                 match model.remove(&cell) {
                     Some(number) => table.remove(number),

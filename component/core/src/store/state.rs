@@ -187,6 +187,11 @@ impl Store {
         self.cells.find(cell).map(CellRef)
     }
 
+    /// Speeds up the coming searches for the keys that these items name.
+    pub fn prefetch<T>(&self, items: &[T], name_of: impl Fn(&T) -> &str) {
+        self.cells.prefetch(items, name_of);
+    }
+
     /// Iterates in order over all non-empty cells that are greater than or equal to `from`.
     pub fn cells_from<'s>(&'s self, from: &Cell) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
         self.cells

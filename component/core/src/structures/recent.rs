@@ -22,12 +22,7 @@ impl<K: Ord, V> Recent<K, V> {
 
     /// Inserts an entry, replacing any existing entry for `key`.
     pub fn insert(&mut self, key: K, value: V, weight: u64) {
-        self.replace_with(key, weight, |_| value);
-    }
-
-    /// Inserts the value that `update` computes from the previous value for `key`, if any.
-    pub fn replace_with(&mut self, key: K, weight: u64, update: impl FnOnce(Option<V>) -> V) {
-        let value = update(self.remove(&key).map(|(_, value)| value));
+        self.remove(&key);
         self.push(key, value, weight);
     }
 
