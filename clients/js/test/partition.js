@@ -11,9 +11,9 @@ export async function twoNodes(t) {
   const broker = setting("DAYFLY_TEST_BROKER");
   const proxy = await link(t, broker);
   const command = ["node", "--cluster", clusterName(), "--confirm", "local", "--broker"];
-  const clients = [];
-  for (const url of [broker, proxy.url])
-    clients.push(new Dayfly((await dayfly(t, [...command, url])).url, LONG_TIMEOUTS));
+  const urls = [];
+  for (const url of [broker, proxy.url]) urls.push((await dayfly(t, [...command, url])).url);
+  const clients = urls.map((url) => new Dayfly(url, LONG_TIMEOUTS));
 
   /** Waits until each node has the writes of both clients. */
   async function converge() {
@@ -31,5 +31,5 @@ export async function twoNodes(t) {
     await converge();
   }
 
-  return { clients, converge, apart };
+  return { urls, clients, converge, apart };
 }

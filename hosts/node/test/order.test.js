@@ -39,6 +39,19 @@ test("closing sends a renewal that nothing waits for", async (t) => {
   assert.ok(expiresAt > Date.now() + 3_600_000);
 });
 
+test("closing sends the hits that are waiting for a batch", async (t) => {
+  const cluster = newCluster();
+  const clients = [await open(t, cluster), await open(t, cluster)];
+  const [limiter, other] = clients.map((db) => db.limiter("api", { limit: 100, windowMs: 600_000 }));
+  await clients[0].ready();
+  const hits = [limiter.hit("a")];
+  await undefined;
+  hits.push(limiter.hit("a"), limiter.hit("b"));
+  await clients[0].close();
+  await Promise.all(hits);
+  assert.equal((await other.peek("a", { fresh: true })).remaining, 98);
+});
+
 test("an invocation ends only after the writes that are queued behind others", async (t) => {
   const db = await open(t, { ...newCluster(), scheduling: "invocations" });
   const requests = t.mock.method(Host.prototype, "request");
@@ -49,13 +62,21 @@ test("an invocation ends only after the writes that are queued behind others", a
   await Promise.all(writes);
 });
 
-test("calls from separate callbacks of one turn of the event loop share a request", async (t) => {
-  const db = await open(t, newCluster());
-  await db.ready();
-  const requests = t.mock.method(Host.prototype, "request");
-  const inOwnCallback = (index) =>
-    new Promise((resolve) => setImmediate(() => resolve(db.gcounter(`k${index}`).increment())));
-  await Promise.all(times(20, inOwnCallback));
-  const targets = requests.mock.calls.map(({ arguments: [{ target }] }) => target);
-  assert.deepEqual(targets, ["/v1/data/gcounter/k0", "/v1/group/writes"]);
-});
+for (const [name, call, expected] of [
+  ["calls", (db, key) => db.gcounter(key).increment(), ["/v1/data/gcounter/k0", "/v1/group/writes"]],
+  [
+    "hits",
+    (db, id) => db.limiter("a", { limit: 9, windowMs: 1e6 }).hit(id),
+    ["/v1/data/pncounter?key=a%2Fk0", "/v1/batch"],
+  ],
+]) {
+  test(`${name} from separate callbacks of one turn of the event loop share a request`, async (t) => {
+    const db = await open(t, newCluster());
+    await db.ready();
+    const requests = t.mock.method(Host.prototype, "request");
+    const inOwnCallback = (index) => new Promise((resolve) => setImmediate(() => resolve(call(db, `k${index}`))));
+    await Promise.all(times(20, inOwnCallback));
+    const targets = requests.mock.calls.map(({ arguments: [{ target }] }) => target);
+    assert.deepEqual(targets, expected);
+  });
+}

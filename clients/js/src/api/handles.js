@@ -1,7 +1,7 @@
 // A handle refers to one key and exposes the operations of its type. It holds no data.
 
 import { bindMethods } from "../base/bind.js";
-import { checkOptions, DayflyError } from "../base/error.js";
+import { checkOptions, valueUnread } from "../base/error.js";
 import { stringify } from "../base/json.js";
 import { asStep, modeOf, READ } from "../calls/claims.js";
 import { QUEUED_MS } from "../calls/policy.js";
@@ -159,12 +159,21 @@ class Handle {
     );
   }
 
+  /**
+   * Counts a rate limiter's hit, in one write with concurrent ones if possible.
+   * @param {import("../calls/hit-batches.js").Hit} hit
+   * @param {Options} options
+   * @returns {Promise<import("../calls/hit-batches.js").Count | undefined> | undefined}
+   */
+  _hitInBatch(hit, options) {
+    return this.#transport.hitBatches()?.add({ key: this.key, path: this.#path }, hit, options);
+  }
+
   async #readRest(/** @type {ValueBody} */ json, /** @type {Options} */ { signal, deadlineMs }) {
     try {
       await readRest(this.#transport, this.#path, json, {}, { signal, deadlineMs, fresh: false });
     } catch (cause) {
-      const message = `the write was applied, but reading the new value failed: ${cause}`;
-      throw Object.assign(new DayflyError("value_unread", message, { cause }), { outcome: "unknown" });
+      throw valueUnread(cause);
     }
   }
 

@@ -32,6 +32,11 @@ export function errorOf(/** @type {string} */ url, /** @type {number} */ status,
   return new DayflyError("bad_answer", `unexpected response from ${url}: ${status} ${text.slice(0, 200)}`, { status });
 }
 
+export function valueUnread(/** @type {unknown} */ cause) {
+  const message = `the write was applied, but reading the new value failed: ${cause}`;
+  return Object.assign(new DayflyError("value_unread", message, { cause }), { outcome: "unknown" });
+}
+
 /**
  * Returns whether a framework has thrown this to interrupt rendering, as Next.js does in its `fetch`
  * and React does to postpone. It must reach the framework unchanged.

@@ -6,6 +6,7 @@ import { LOCAL } from "../wire/local.js";
 import { TAKE } from "./claims.js";
 import { Cluster } from "./cluster.js";
 import { checkFresh, FRESH_HEADER, freshHeader } from "./fresh.js";
+import { HitBatches } from "./hit-batches.js";
 import { isSequenced, KeySource, markRetry } from "./keys.js";
 import { ACCEPT_INCOMPLETE, OUTAGE, QUEUED_MS, STORE_PERCENT, URGENT } from "./policy.js";
 import { Retries } from "./retries.js";
@@ -31,6 +32,7 @@ import { Retries } from "./retries.js";
  * @property {boolean} [admin] Whether it ignores the session.
  * @property {Call["poll"]} [poll] The timing of a shared watch.
  * @property {boolean} [isResumed] Whether a watch reconnects.
+ * @property {boolean} [isAlone] Whether it is sent at once, without joining a group.
  * @property {Claim[]} [claims] The keys on which it keeps its order.
  * @property {(json: any) => Promise<void>} [readRest] Completes a write's paged
  * response, before later calls change the value.
@@ -51,12 +53,14 @@ export class Transport {
   #options;
   #cluster;
   #keys = new KeySource();
+  #hitBatches;
 
   constructor(/** @type {string | URL | readonly (string | URL)[]} */ urls, /** @type {ClientOptions} */ options) {
     this.#cluster = new Cluster(urls, options);
     checkFresh(options.fresh);
     this.#options = options;
     this.#local = options[LOCAL];
+    this.#hitBatches = new HitBatches(this, Boolean(this.#local));
     this.session = this.#cluster.session;
     // Further clients of the replica are internal, and only read.
     if (this.#local) this.#local.whenUnblocked ??= () => this.#cluster.order.whenUnblocked();
@@ -76,6 +80,12 @@ export class Transport {
   /** Completes the options of a call with the client's. */
   withDefaults(/** @type {Options} */ options) {
     return { ...options, ...this.#cluster.limits(options) };
+  }
+
+  /** Returns undefined if hits must not share a write. A callback may return another token for each. */
+  hitBatches() {
+    const mayShare = typeof this.#options.token !== "function" && this.#cluster.exchanges.isGrouping();
+    return mayShare ? this.#hitBatches : undefined;
   }
 
   leave(/** @type {number} */ index) {
@@ -178,7 +188,7 @@ export class Transport {
       storePercent: options[STORE_PERCENT],
       isUrgent: options[URGENT],
       acceptIncomplete: options[ACCEPT_INCOMPLETE] ?? this.#options.acceptIncomplete,
-      mayGroup: !stream && !until && !poll && !request.headers,
+      mayGroup: !stream && !until && !poll && !request.headers && !request.isAlone,
       lane: laneOf(request, options),
       ticket,
       inDoubt: false,

@@ -38,11 +38,13 @@ export class FixedWindow {
 
   /** @returns {Promise<Addition>} */
   async add(/** @type {number} */ cost, /** @type {CallOptions} */ options = {}) {
-    const operation = { expires_in: this.windowMs / 1000, increment: cost, ttl_if_none: true };
-    const { json } = await this.handle._send(operation, options);
+    const hit = /** @type {const} */ ({ expires_in: this.windowMs / 1000, increment: cost, ttl_if_none: true });
+    // The client may come from an older copy of this package.
+    const batched = this.handle._hitInBatch?.(hit, options);
+    const count = (batched && (await batched)) ?? (await this.handle._send(hit, options)).json;
     // The response to a retry has no value if the window has ended since the first attempt.
-    const endsAt = json.expires_at ?? Date.now();
-    return { slots: [{ count: Math.max(cost, Number(json.value)), endsAt }], endsAt };
+    const endsAt = count.expires_at ?? Date.now();
+    return { slots: [{ count: Math.max(cost, Number(count.value)), endsAt }], endsAt };
   }
 
   async refund(/** @type {number} */ cost, /** @type {number} */ endsAt, /** @type {CallOptions} */ options = {}) {

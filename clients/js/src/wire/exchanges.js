@@ -93,7 +93,7 @@ export class Exchanges {
   }
 
   mayGroup(/** @type {Call} */ call) {
-    return Boolean(call.mayGroup) && isGroupable(call) && this.#isGrouping();
+    return Boolean(call.mayGroup) && isGroupable(call) && this.isGrouping();
   }
 
   #finish(/** @type {Dispatch} */ dispatch, /** @type {Reply} */ reply) {
@@ -128,7 +128,7 @@ export class Exchanges {
     }
   }
 
-  #isGrouping() {
+  isGrouping() {
     const { grouping } = this.#options;
     if (this.#local) return grouping ?? true;
     return (grouping ?? groupsByDefault()) && !isEdgeRuntime();
@@ -179,9 +179,14 @@ function noResponse(/** @type {string} */ url, /** @type {any} */ cause) {
   return { error, retry: true, inDoubt: !NOT_SENT.includes(reason), isDown: reason === "ECONNREFUSED" };
 }
 
+/** Returns whether an error's status concerns the request itself, so that a retry cannot help. */
+export function isRejection(/** @type {number} */ status) {
+  return (status < 500 || status === 507) && status !== 429 && status !== 408;
+}
+
 function failure(/** @type {DayflyError} */ error, /** @type {Reply} */ { status, headers }) {
   const failed = status >= 500 && status !== 507;
   const refused = NOT_APPLIED.includes(error.code) || (error.code === "no_replica" && headers.has("retry-after"));
-  const retry = (failed || status === 429 || status === 408) && !headers.has("dayfly-final");
+  const retry = !isRejection(status) && !headers.has("dayfly-final");
   return { error, headers, retry, inDoubt: failed && !refused };
 }

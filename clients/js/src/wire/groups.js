@@ -4,6 +4,7 @@ import { DayflyError, isControlFlow } from "../base/error.js";
 import { timing } from "../base/time.js";
 import { parseBody, sharedHeaders, toReply, toRequest } from "./group-format.js";
 import { Group } from "./group.js";
+import { Pacer } from "./pacer.js";
 
 /**
  * @typedef {import("../calls/cluster.js").Call} Call
@@ -11,11 +12,6 @@ import { Group } from "./group.js";
  * @typedef {import("./http.js").Reply} Reply
  */
 
-const CALLS_MAX = 128;
-/** An idle client sends this many at once, so that the server works while it prepares the rest. */
-const FIRST_CALLS_MAX = 32;
-/** The writes of a group must fit in one frame of the default size. */
-const GROUP_LENGTH_MAX = 24_000;
 const CALL_LENGTH_MAX = 8000;
 /** Bounds the search for a call's group, for example if each call has another access token. */
 const OPEN_GROUPS_MAX = 16;
@@ -32,17 +28,13 @@ export function isGroupable(/** @type {Call} */ call) {
 export class Groups {
   #send;
   #parse;
-  #isLocal;
+  #pacer;
   /** @type {Group[]} The groups that have not been sent, oldest first. */
   #open = [];
   /** @type {Map<string, number>} Until when a URL gets no groups. */
   #unsupported = new Map();
   /** @type {Map<string, boolean>} Whether the latest group at a URL was marked as `ordered`. */
   #isOrdered = new Map();
-  #inFlight = 0;
-  #sendOpen = () => {
-    while (this.#open.length > 0) this.#close(this.#open[0]);
-  };
 
   /**
    * @param {import("./http.js").Send} send
@@ -52,7 +44,7 @@ export class Groups {
   constructor(send, parse, isLocal) {
     this.#send = send;
     this.#parse = parse;
-    this.#isLocal = isLocal;
+    this.#pacer = new Pacer(() => this.#sendOpen(), isLocal);
   }
 
   isSupported(/** @type {string} */ url) {
@@ -75,8 +67,7 @@ export class Groups {
     const { call } = dispatch;
     const reply = group.add(dispatch);
     group.length += lengthOf(call);
-    const callsMax = this.#inFlight === 0 && !this.#isLocal ? FIRST_CALLS_MAX : CALLS_MAX;
-    if (group.members.length >= callsMax || group.length > GROUP_LENGTH_MAX) this.#close(group);
+    if (this.#pacer.isFull(group.members.length, group.length)) this.#close(group);
     else if (call.write) call.ticket?.join(group);
     return reply;
   }
@@ -86,7 +77,7 @@ export class Groups {
     for (const group of this.#open)
       if (!group.cancellation.isCancelled && group.accepts(dispatch, headers)) return group;
     if (this.#open.length === OPEN_GROUPS_MAX) this.#close(this.#open[0]);
-    if (this.#open.length === 0) this.#schedule();
+    if (this.#open.length === 0) this.#pacer.schedule();
     const group = new Group(dispatch, headers);
     this.#open.push(group);
     return group;
@@ -98,19 +89,11 @@ export class Groups {
    * @param {Promise<T>} request
    */
   track(request) {
-    const finish = () => {
-      // A test's fake timers may hold back `setImmediate`.
-      if (--this.#inFlight === 0) this.#sendOpen();
-    };
-    this.#inFlight++;
-    request.then(finish, finish);
-    return request;
+    return this.#pacer.track(request);
   }
 
-  /** An idle client sends at once. A busy one first handles the I/O that is ready, which brings more calls. */
-  #schedule() {
-    if (this.#inFlight > 0) timing.onNextTurn(this.#sendOpen);
-    else Promise.resolve().then(this.#sendOpen);
+  #sendOpen() {
+    while (this.#open.length > 0) this.#close(this.#open[0]);
   }
 
   #close(/** @type {Group} */ group) {
