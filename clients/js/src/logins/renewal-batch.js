@@ -3,7 +3,7 @@
 import { timing } from "../base/time.js";
 import { inOrder } from "../calls/claims.js";
 
-const HOLD_MS = 50;
+const HOLD_MS = 20;
 
 /**
  * A batch is a call on a key of its own, which its renewals queue behind. They thereby keep their
