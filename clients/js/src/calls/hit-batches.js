@@ -67,6 +67,11 @@ class Batch {
     }
   }
 
+  reject(/** @type {unknown} */ error) {
+    if (this.members.length > 1 && mayBeOfAnotherHit(error)) for (const { resolve } of this.members) resolve(undefined);
+    else for (const { reject } of this.members) reject(error);
+  }
+
   /** Returns the options of a further request, which shares the deadline. */
   laterOptions() {
     return asStep(this.options, timing.now() - this.began);
@@ -110,10 +115,7 @@ export class HitBatches {
     this.#pacer
       .track(batch.operations.length === 1 ? this.#sendOne(batch) : this.#sendMany(batch))
       .then((counts) => batch.resolve(counts))
-      .catch((error) => {
-        const goesAlone = batch.members.length > 1 && mayBeOfAnotherHit(error);
-        for (const { resolve, reject } of batch.members) goesAlone ? resolve(undefined) : reject(error);
-      });
+      .catch((error) => batch.reject(error));
   }
 
   /** @returns {Promise<Count[]>} */
