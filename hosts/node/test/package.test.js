@@ -1,7 +1,7 @@
 // Tests the tarball that users install.
 
 import assert from "node:assert/strict";
-import { copyFileSync, readFileSync, renameSync, writeFileSync } from "node:fs";
+import { copyFileSync, renameSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { start } from "../../../clients/js/test/servers.js";
 import { newCluster, scratchDirectory } from "./databases.js";
