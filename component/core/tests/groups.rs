@@ -174,6 +174,23 @@ fn write_does_not_overtake_a_deferred_one() {
 }
 
 #[test]
+fn write_does_not_overtake_a_rejected_one() {
+    let mut stepped = start("a", 1);
+    let post = |path: &str, body: Value| json!({"method": "POST", "path": path, "body": body});
+    let calls = [
+        post("/v1/data/pncounter/a", json!({"increment": i64::MAX})),
+        post("/v1/data/pncounter/a", json!({"increment": 1})),
+        post("/v1/data/pncounter/a", json!({"decrement": 1})),
+        // No retry of an invalid call succeeds.
+        post("/v1/data/pncounter/b", json!({"increment": "x"})),
+        post("/v1/data/pncounter/b", json!({"increment": 1})),
+    ];
+    let (_, results) = send_group(&mut stepped, 1, WRITES, &calls);
+    assert_eq!(results[1]["body"]["error"]["code"], "overflow");
+    assert_eq!(Vec::from_iter(results.iter().map(is_deferred)), [false, false, true, false, false]);
+}
+
+#[test]
 fn call_that_needs_a_lease_starts_nothing() {
     let mut stepped = start("a", 1);
     stepped.request(1, "POST", "/v1/data/bcounter/stock", r#"{"increment":5}"#);

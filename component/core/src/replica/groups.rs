@@ -2,7 +2,8 @@
 //!
 //! A response can wait for only one frame, so all writes of a group share one. A call that cannot
 //! be part of it, or that would have to wait, is not applied. The client then sends it alone.
-//! Nor are the later writes to its keys, which would overtake it.
+//! Nor are the later writes to the keys of any failed write. They would overtake it if the response
+//! is lost and its retry succeeds.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +24,7 @@ const RESULTS_MAX_BYTES: usize = 256 << 10;
 /// An estimate of what a write adds to a frame, apart from its path and body.
 const WRITE_OVERHEAD_BYTES: usize = 160;
 
-/// The keys of the writes that their client must send again.
+/// The keys of the writes that have failed.
 #[derive(Default)]
 struct DeferredKeys(BTreeSet<(String, DataType)>);
 
@@ -76,11 +77,8 @@ impl Replica {
                     results.push(&response);
                 }
                 Err(error) => {
-                    let response = ApiResponse::error(&error);
-                    if response.status == 503 {
-                        deferred.0.extend(group.kind.parse_call(request).iter().flat_map(written_keys));
-                    }
-                    results.push(&response);
+                    deferred.0.extend(group.kind.parse_call(request).iter().flat_map(written_keys));
+                    results.push(&ApiResponse::error(&error));
                 }
             }
         }
