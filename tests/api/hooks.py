@@ -17,6 +17,7 @@ EXPECTED = {
     r"|a trigger cannot decrement a bcounter|a definition must be at most|the URL (must|has)"
     r"|the line is not JSON|a line (must be|of an export needs)"
     r"|a call cannot set the header|must be a string of printable ASCII",
+    413: r"the request would scan the same large keys many times",
     422: r"expires_at is over|a field name must be 1 to 1024 bytes, not \d{4}",
     503: r"the value has not reached `until`",
 }
