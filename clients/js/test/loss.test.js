@@ -81,6 +81,23 @@ test("a loss is reported once", { concurrency: true }, async (t) => {
   ]);
 });
 
+for (const count of [1, 2]) {
+  test(`watches without a deadline survive an empty restart, which the next call reports (${count})`, async (t) => {
+    const server = await up(t);
+    const db = new Dayfly(server.url, BY_EVIDENCE);
+    const counter = db.gcounter("n");
+    await counter.increment(5);
+    const watches = Array.from({ length: count }, () => counter.watch({ deadlineMs: Infinity }));
+    t.after(() => watches.forEach((watch) => watch.return()));
+    const next = async () => new Set(await Promise.all(watches.map(async (watch) => (await watch.next()).value)));
+    assert.deepEqual(await next(), new Set([5]));
+    const restart = () => server.kill().then(() => up(t, "--listen", new URL(server.url).host));
+    assert.deepEqual((await Promise.all([next(), restart()]))[0], new Set([0]));
+    await assert.rejects(counter.increment(), REPORT);
+    assert.deepEqual([await counter.increment(), await next()], [1, new Set([1])]);
+  });
+}
+
 test("a client without the admin right recovers", async (t) => {
   const server = await up(t, "--token-keys", TOKEN_KEYS);
   const token = makeToken("--may", "read,write");

@@ -54,6 +54,8 @@ export class Transport {
   #cluster;
   #keys = new KeySource();
   #hitBatches;
+  /** @type {DayflyError | undefined} Lost writes that only a watch has noticed. */
+  #unreportedLoss;
 
   constructor(/** @type {string | URL | readonly (string | URL)[]} */ urls, /** @type {ClientOptions} */ options) {
     this.#cluster = new Cluster(urls, options);
@@ -86,6 +88,18 @@ export class Transport {
   hitBatches() {
     const mayShare = typeof this.#options.token !== "function" && this.#cluster.exchanges.isGrouping();
     return mayShare ? this.#hitBatches : undefined;
+  }
+
+  reportToNextCall(/** @type {DayflyError} */ loss) {
+    this.#unreportedLoss = loss;
+  }
+
+  /** Watches would only pass the report on, and urgent calls go on without lost writes anyway. */
+  #throwUnreportedLoss(/** @type {ApiRequest} */ { stream, poll, admin }, /** @type {Options} */ options) {
+    const loss = this.#unreportedLoss;
+    if (!loss || stream || poll || admin || options[URGENT]) return;
+    this.#unreportedLoss = undefined;
+    throw loss;
   }
 
   leave(/** @type {number} */ index) {
@@ -122,6 +136,7 @@ export class Transport {
     const body = request.body === undefined ? undefined : stringify(request.body);
     const fresh = freshHeader(request, options.fresh ?? this.#options.fresh);
     if (request.write) this.#checkWriteOptions(options);
+    this.#throwUnreportedLoss(request, options);
     const { order } = this.#cluster;
     const ticket = request.claims && options[QUEUED_MS] === undefined ? order.enter(request.claims) : undefined;
     /** @type {Call | undefined} */

@@ -69,8 +69,7 @@ export class LiveValue {
     } catch (error) {
       if (stop.signal.aborted) return;
       this.#update({ connection: "reconnecting", error });
-      // The session has dropped the writes that an empty restart lost, so the next watch succeeds.
-      if (error.code !== "session_lost") await sleep(REJECTED_PAUSE_MS, stop.signal);
+      await sleep(REJECTED_PAUSE_MS, stop.signal);
       restart();
     }
   }

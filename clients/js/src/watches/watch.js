@@ -16,12 +16,12 @@ export const WATCH_OPTIONS = [...CALL_OPTIONS, "silenceMs"];
  * @param {(body: any) => any} pick
  */
 export function watch(transport, path, options, pick) {
-  const subscription = new Subscription(path, transport.withDefaults(options), false);
-  const close = () => subscription.close();
+  const source = new WatchSource(transport, path, transport.withDefaults(options));
+  const close = () => source.close();
   const generator = (async function* () {
     try {
-      connect(transport, subscription, options.signal, close);
-      for (let body; (body = await subscription.take());) yield pick(body);
+      source.connect();
+      for (let body; (body = await source.take());) yield pick(body);
     } finally {
       close();
     }
@@ -37,6 +37,55 @@ export function watch(transport, path, options, pick) {
   generator.return = (/** @type {void} */ value) => (close(), stop(value));
   generator.throw = (/** @type {unknown} */ error) => (close(), fail(error));
   return generator;
+}
+
+/** The subscription of a watch. A watch without a deadline replaces one that ends with lost writes. */
+class WatchSource {
+  #transport;
+  #options;
+  #subscription;
+  #isClosed = false;
+
+  /**
+   * @param {Transport} transport
+   * @param {string} path
+   * @param {ReturnType<Transport["withDefaults"]>} options
+   */
+  constructor(transport, path, options) {
+    this.#transport = transport;
+    this.#options = options;
+    this.#subscription = new Subscription(path, options, false);
+  }
+
+  connect() {
+    connect(this.#transport, this.#subscription, this.#options.signal, () => this.close());
+  }
+
+  /** @returns {Promise<any>} */
+  async take() {
+    while (!this.#isClosed) {
+      try {
+        return await this.#subscription.take();
+      } catch (error) {
+        if (error.code !== "session_lost" || this.#options.deadlineMs !== Infinity) throw error;
+        this.#renew(error);
+      }
+    }
+  }
+
+  #renew(/** @type {import("../base/error.js").DayflyError} */ loss) {
+    const { path, etag, onRetry } = this.#subscription;
+    this.#transport.reportToNextCall(loss);
+    onRetry?.(loss);
+    if (this.#isClosed) return;
+    this.#subscription = Object.assign(new Subscription(path, this.#options, false), { etag });
+    this.connect();
+  }
+
+  close() {
+    this.#isClosed = true;
+    this.#subscription.close();
+  }
 }
 
 /**
