@@ -166,8 +166,8 @@ impl CellTable {
         self.sorted.search_beside(self.hint_for(&cell.name).get(), |number| self.compare(*number, cell)).is_some()
     }
 
-    /// Returns where these names lie, for [`Self::resume_at`]. In a large table, that is much faster
-    /// than one search after another.
+    /// Returns where these names lie, for [`Self::resume_at`]. In a large table, that is much
+    /// faster than one search after another.
     pub fn locate(&self, names: [&str; LANES]) -> [BlockPosition; LANES] {
         let read_name = |number| TouchedName::of(&self[number].cell.name);
         let targets = names.map(TouchedName::of);
