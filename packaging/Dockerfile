@@ -1,4 +1,4 @@
-# Build from the repository root: docker build -f packaging/Dockerfile -t dayfly:0.3.0 .
+# Build from the repository root: docker build -f packaging/Dockerfile -t dayfly:0.4.0 .
 FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /usr/src/dayfly
 COPY . .

@@ -3,7 +3,7 @@
 # Before you publish the ports to other machines, set DAYFLY_TOKEN_KEYS (docs/guides/security.md).
 
 x-node: &node
-  image: dayfly:0.3.0
+  image: dayfly:0.4.0
   environment:
     DAYFLY_BROKER: amqp://dayfly:${RABBITMQ_PASSWORD:-dayfly}@rabbitmq:5672/
     DAYFLY_CLUSTER: compose

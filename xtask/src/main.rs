@@ -171,7 +171,7 @@ enum XtaskCommand {
         /// The name of the fixture: the version, or its commit.
         name: String,
         /// The fixture whose requests and expected contents are copied.
-        #[arg(long, value_name = "NAME", default_value = "34170a28")]
+        #[arg(long, value_name = "NAME", default_value = "19d74d43")]
         like: String,
     },
     /// Run a local RabbitMQ for trying Dayfly. Ctrl-C stops it; its data stays in the `target`

@@ -2,7 +2,7 @@
 #
 #   cargo xtask package embedded
 #   npm install --no-save --prefix hosts/lambda/templates/bucket/node/function \
-#     ./target/package/dayfly-embedded-0.3.0.tgz
+#     ./target/package/dayfly-embedded-0.4.0.tgz
 #   sam deploy --guided --template-file hosts/lambda/templates/bucket/node/template.yaml
 
 AWSTemplateFormatVersion: "2010-09-09"
