@@ -14,6 +14,7 @@ LABEL org.opencontainers.image.title=dayfly org.opencontainers.image.licenses=Ap
 ENV PATH=/usr/bin HOME=/var/lib/dayfly DAYFLY_LISTEN=0.0.0.0:8080
 USER 65532:65532
 WORKDIR /var/lib/dayfly
+VOLUME /var/lib/dayfly
 EXPOSE 8080
 ENTRYPOINT ["/usr/bin/dayfly"]
 CMD ["up"]

@@ -8,7 +8,6 @@ x-node: &node
     DAYFLY_BROKER: amqp://dayfly:${RABBITMQ_PASSWORD:-dayfly}@rabbitmq:5672/
     DAYFLY_CLUSTER: compose
     DAYFLY_DATA: /var/lib/dayfly/data
-    DAYFLY_LOG: "true"
     # Taken from your environment, if they are set there.
     DAYFLY_TOKEN_KEYS:
     DAYFLY_CLUSTER_KEYS:

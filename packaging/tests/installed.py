@@ -14,7 +14,7 @@ import httpx
 
 PACKAGES = Path(os.environ["DAYFLY_TEST_PACKAGES"])
 VERSION = os.environ["DAYFLY_TEST_VERSION"]
-UP = ["up", "--json", "--listen", "127.0.0.1:0"]
+UP = ["up", "--data", ":memory:", "--json", "--listen", "127.0.0.1:0"]
 Command = Sequence[str | Path]
 
 

@@ -38,5 +38,7 @@ pub fn host_settings(
         return Err("the host has no such setting");
     }
     let written = |(name, value, unit): (&'static str, Option<u64>, u64)| Some((name, (value? / unit).to_string()));
-    Ok(given.into_iter().filter_map(written).collect())
+    // A scenario has a broker log only if it gives the size.
+    let has_log = overrides.log_bytes.or(defaults.log_bytes).is_some();
+    Ok(given.into_iter().filter_map(written).chain([("broker-log", has_log.to_string())]).collect())
 }

@@ -34,6 +34,7 @@ pub mod objects;
 pub mod platform;
 pub mod process;
 pub mod program;
+pub mod rejecting_proxy;
 #[cfg(feature = "all-hosts")]
 pub mod s3_proxy;
 pub mod sample;

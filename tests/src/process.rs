@@ -52,7 +52,13 @@ impl DayflyProcess {
     }
 
     /// Runs `command` and waits until it prints its listen address.
+    ///
+    /// The tests share a working directory, so `dayfly up` keeps its data in memory unless a setting
+    /// names a place.
     pub(crate) fn run(mut command: Command, arguments: &[&str]) -> Result<Self> {
+        if arguments.contains(&"up") && command.get_envs().all(|(name, _)| name != "DAYFLY_DATA") {
+            command.env("DAYFLY_DATA", ":memory:");
+        }
         let mut child = command
             .args(arguments)
             // Log only errors, so that routine messages do not bury them.

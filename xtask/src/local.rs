@@ -27,7 +27,9 @@ impl LocalCluster {
         let variables = ["HOME", "XDG_CACHE_HOME"].into_iter().filter_map(|name| Some((name, env::var_os(name)?)));
         let mut up = Command::new(program);
         up.env_clear().envs(variables);
-        up.args(["up", "--json", "--listen", "127.0.0.1:0"]).args(arguments).stdout(Stdio::piped());
+        up.args(["up", "--json", "--listen", "127.0.0.1:0", "--data", ":memory:"])
+            .args(arguments)
+            .stdout(Stdio::piped());
         let process = up.spawn().with_context(|| format!("cannot run {}", up.get_program().display()))?;
         let mut cluster = Self { process, address: String::new() };
         let mut lines = BufReader::new(cluster.process.stdout.take().context("stdout is not piped")?);

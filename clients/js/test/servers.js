@@ -67,7 +67,7 @@ export async function dayfly(t, args) {
   return server;
 }
 
-export const up = (t, ...args) => dayfly(t, ["up", ...args]);
+export const up = (t, ...args) => dayfly(t, ["up", ...(args.includes("--data") ? [] : ["--data", ":memory:"]), ...args]);
 export const clusterName = () => `js-${randomUUID().slice(0, 8)}`;
 
 export async function nodes(t, count, ...args) {

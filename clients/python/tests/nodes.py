@@ -42,6 +42,8 @@ def node_command(*flags: str) -> list[str]:
 def launch(*arguments: str, listen: str = "127.0.0.1:0") -> Iterator[Node]:
     """Runs `dayfly`, and stops it with SIGKILL."""
     command = [variable("DAYFLY"), *arguments, "--json", "--listen", listen]
+    if "--data" not in arguments:
+        command += ["--data", ":memory:"]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
         try:
             assert process.stdout

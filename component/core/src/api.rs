@@ -94,6 +94,8 @@ pub(crate) struct ApiCall {
     pub response_max_bytes: Option<usize>,
     /// How full the store may be for a write to be applied.
     pub store_percent: Option<u8>,
+    /// Whether a bootstrapping replica may serve the request from the data that it has.
+    pub accepts_incomplete: bool,
     pub kind: CallKind,
 }
 
@@ -153,6 +155,11 @@ pub(crate) enum CallKind {
 }
 
 impl CallKind {
+    /// Returns whether the result depends on the data.
+    pub fn uses_data(&self) -> bool {
+        !matches!(self, Self::Status | Self::Members(_) | Self::OpenApi | Self::Snapshot)
+    }
+
     /// Returns whether the call writes data.
     pub fn is_write(&self) -> bool {
         match self {
@@ -225,6 +232,7 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
         freshness,
         response_max_bytes: header::response_max_bytes(&request.headers),
         store_percent: header::store_percent(&request.headers),
+        accepts_incomplete: header::accepts_incomplete(&request.headers),
         kind,
     })
 }
@@ -447,6 +455,7 @@ mod tests {
             broker: BrokerNeed::Required,
             response_max_bytes: None,
             store_percent: None,
+            accepts_incomplete: false,
             idempotency_key: None,
             scope: None,
             kind: CallKind::Status,

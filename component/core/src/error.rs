@@ -172,6 +172,11 @@ pub enum RequestError {
         to wait"
     )]
     NotYet,
+    #[error(
+        "this replica is still loading the database, so nothing was read or applied; retry on any replica, or send \
+        prefer: incomplete=accept to use the data that it has"
+    )]
+    Bootstrapping,
     /// The write has an idempotency key, and the replica is bootstrapping or has no broker.
     #[error(
         "this replica is still starting or cannot reach the broker, so it did not apply this attempt; retry on any \
@@ -236,7 +241,7 @@ impl RequestError {
             Self::WrongOperation(_) => (422, "wrong_operation"),
             Self::BadValue(_) => (422, "bad_value"),
             Self::KeyReused | Self::KeyOutdated => (422, "key_reused"),
-            Self::NotYet | Self::CutOff | Self::NotFresh | Self::Pending(_) => (503, "not_yet"),
+            Self::NotYet | Self::Bootstrapping | Self::CutOff | Self::NotFresh | Self::Pending(_) => (503, "not_yet"),
             Self::Busy | Self::SlowBroker => (503, "busy"),
             Self::NotGrouped => (503, "not_grouped"),
             Self::NoRights => (503, "no_rights"),

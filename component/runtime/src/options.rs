@@ -1,7 +1,8 @@
 //! Reads the settings from the options of `start` and from environment variables.
 
 use dayfly_common::settings::{
-    EMBEDDED, ReplicaSettings, SPIN, Setting, SettingOrigin, SettingValues, closest, environment_variable, table,
+    EMBEDDED, ReplicaSettings, SPIN, Setting, SettingOrigin, SettingValues, closest, durability, environment_variable,
+    table,
 };
 use dayfly_runtime::wit::{Options, Scheduling};
 use dayfly_runtime::{CredentialSource, HostPlatform, ProcessModel, RuntimeSettings};
@@ -65,9 +66,12 @@ fn variable(options: &Options, name: &str) -> Option<String> {
     Some(value.clone()).filter(|it| !it.is_empty())
 }
 
-/// Returns the value of a setting. Keys are masked.
+/// Returns the value of a setting. Keys are masked, and `data` is unset for a database in memory.
 pub fn shown(values: &SettingValues, name: &str) -> Option<String> {
-    values.get(find(name)?).map(|(value, _)| value.to_string())
+    match find(name)? {
+        setting if *setting == table::DATA => durability::data(values).map(str::to_owned),
+        setting => values.get(setting).map(|(value, _)| value.to_string()),
+    }
 }
 
 fn find(name: &str) -> Option<&'static Setting> {
@@ -99,9 +103,9 @@ fn check_empty(name: &str) -> Result<(), String> {
 
 /// Rejects the settings that could not take effect.
 fn check_combinations(values: &SettingValues, shared: &ReplicaSettings, has_invocations: bool) -> Result<(), String> {
-    let data = values.text_given(&table::DATA);
+    let data = durability::data(values);
     let is_bucket_only = shared.bucket_only.is_some();
-    let lacks_broker = shared.log_bytes > 0 && !values.is_given(&table::BROKER);
+    let lacks_broker = shared.durability.log_bytes > 0 && !values.is_given(&table::BROKER);
     let is_too_short = values.seconds_given(&table::AWAKE_SECONDS).is_some_and(|seconds| seconds < 1.0);
     let only_functions = "applies only to a function that is frozen between invocations";
     let rules = [
@@ -109,12 +113,7 @@ fn check_combinations(values: &SettingValues, shared: &ReplicaSettings, has_invo
             &table::DATA,
             data.is_some_and(|data| data.contains("://")),
             "must be a directory, because an embedded replica can use a bucket only as its broker: do that, \
-             enable broker-log, or run a `dayfly node` that saves to the bucket",
-        ),
-        (
-            &table::CONFIRM,
-            values.text(&table::CONFIRM) == "stored" && data.is_none() && !is_bucket_only,
-            "can be stored only with data",
+             or run a `dayfly node` that saves to the bucket",
         ),
         (&table::LOG, lacks_broker, "requires broker"),
         (&table::LOG_MIB, lacks_broker, "requires broker"),
@@ -154,8 +153,8 @@ mod tests {
     #[test]
     fn an_option_overrides_the_variable_of_any_alias() {
         let environment = [("DAYFLY_BROKER", "amqp://localhost"), ("DAYFLY_BROKER_LOG_MIB", "32")];
-        for (settings, mib) in [(&[][..], 32), (&[("log-mib", "16")], 16), (&[("log-mib", "")], 0)] {
-            assert_eq!(read(settings, &environment).unwrap().shared.log_bytes, mib << 20);
+        for (settings, mib) in [(&[][..], 32), (&[("log-mib", "16")], 16), (&[("log-mib", "")], 512)] {
+            assert_eq!(read(settings, &environment).unwrap().shared.durability.log_bytes, mib << 20);
         }
     }
 
@@ -175,7 +174,7 @@ mod tests {
             ("token-jwks", "", "is empty"),
             ("cluster-keys", "", "is empty"),
         ] {
-            let error = read(&[(name, value)], &[]).err().expect(name);
+            let error = read(&[(name, value)], &[("DAYFLY_DATA", ":memory:")]).err().expect(name);
             assert!(error.contains(name) && error.contains(expected), "{error}");
         }
         assert!(read(&[], &[("DAYFLY_CONNECTIONS", "9")]).is_err_and(|error| error.contains("DAYFLY_CONNECTIONS")));

@@ -36,6 +36,7 @@ mod code {
     pub const PRECONDITION_FAILED: u16 = 406;
     pub const NOT_ALLOWED: u16 = 530;
     pub const NOT_IMPLEMENTED: u16 = 540;
+    pub const INTERNAL_ERROR: u16 = 541;
 }
 
 /// Returns whether this reply means that the queue already exists with a different type or delivery
@@ -58,6 +59,22 @@ pub fn existing_number(code: u16, text: &str) -> Option<(&str, u64)> {
 /// Returns whether the reply text refers to the size limit of the broker log.
 fn is_log_size_mismatch(reply_text: &str) -> bool {
     reply_text.contains("x-max-length-bytes") && reply_text.contains(".log'")
+}
+
+/// Returns whether this reply to the declaration of a stream means that the broker has no streams.
+pub fn lacks_streams(code: u16, reply_text: &str) -> bool {
+    // The name of the cluster could contain any of the words below.
+    let text = Vec::from_iter(reply_text.split(' ').filter(|word| !word.contains("dayfly."))).join(" ").to_lowercase();
+    let has_any = |words: &[&str]| words.iter().any(|word| text.contains(word));
+    match code {
+        code::NOT_IMPLEMENTED => true,
+        code::ACCESS_REFUSED | code::PRECONDITION_FAILED => {
+            has_any(&["stream", "queue type", "queue-type"]) && !has_any(&["inequivalent arg"])
+        }
+        // RabbitMQ also uses this code if it fails to create a stream, as in a network partition.
+        code::INTERNAL_ERROR => has_any(&["feature flag", "not enabled", "disabled"]),
+        _ => false,
+    }
 }
 
 /// Returns whether this reply means that the queue does not exist.
@@ -88,10 +105,26 @@ impl Hints {
             // was reached, or an ack timed out), so check the reply text. A size mismatch of the
             // broker log needs its own message: the next arm suggests `dayfly purge`, which would
             // delete the log, and the log may hold the only copy of the data.
-            code::PRECONDITION_FAILED if is_log_size_mismatch(reply_text) => Refusal::Refused(format!(
-                "{doing}: the broker log already exists with a different size ({reply_text}); set log-mib to its current \
-                 size in bytes divided by 1048576"
-            )),
+            code::PRECONDITION_FAILED if is_log_size_mismatch(reply_text) => {
+                let size = existing_number(code, reply_text).map(|(_, bytes)| (bytes >> 20).to_string());
+                Refusal::Refused(format!(
+                    "{doing}: the broker log already exists with a different size ({reply_text}); set broker-log-mib \
+                     to {}",
+                    size.as_deref().unwrap_or("its current size in MiB")
+                ))
+            }
+            _ if doing.starts_with("declaring") && doing.ends_with(".log") && lacks_streams(code, reply_text) => {
+                Refusal::Refused(format!(
+                    "{doing}: the broker has no streams for the broker log ({reply_text}); enable them, or store the \
+                     data in a bucket with the setting data, or set broker-log to false to rely on the replicas alone"
+                ))
+            }
+            code::PRECONDITION_FAILED if reply_text.contains("replica on the local node") => {
+                Refusal::Unreachable(format!(
+                    "{doing}: this broker node has no copy of the broker log ({reply_text}); if the node was added \
+                     later, give it one with `rabbitmq-streams add_replica`"
+                ))
+            }
             code::PRECONDITION_FAILED if reply_text.contains("inequivalent arg") => Refusal::Refused(format!(
                 "{doing}: the queue or exchange already exists with different settings ({reply_text}); {}, or delete the cluster's queues and \
                  exchange with `dayfly purge`",
@@ -210,9 +243,12 @@ mod tests {
         let other = "PRECONDITION_FAILED - inequivalent arg 'x-expires' for queue 'q' in vhost '/'";
         let size = "PRECONDITION_FAILED - inequivalent arg 'x-max-length-bytes' for queue 'dayfly.c.log' in vhost '/': received the value \
                     '2' of type 'signedint' but current is the value '1' of type 'long'";
-        for (code, reply_text, hint) in
-            [(406, other, "use them"), (406, size, "log-mib"), (403, "said", "permissions"), (540, "said", "said")]
-        {
+        for (code, reply_text, hint) in [
+            (406, other, "use them"),
+            (406, size, "broker-log-mib to 0"),
+            (403, "said", "permissions"),
+            (540, "said", "said"),
+        ] {
             let error = HINTS.of_request("doing", code, reply_text);
             assert!(matches!(&error, Refusal::Refused(reason) if reason.contains(hint)), "{error:?}");
         }
@@ -221,6 +257,22 @@ mod tests {
             assert!(matches!(&error, Refusal::Refused(reason) if reason.contains(hint)), "{error:?}");
         }
         assert!(HINTS.no_amqp("h:1").reason().contains("say so"));
+    }
+
+    #[test]
+    fn broker_without_streams_is_told_from_other_failures() {
+        let queue = "queue 'dayfly.stream.log' in vhost '/'";
+        for (code, reply_text, expected) in [
+            (406, format!("invalid arg 'x-queue-type' for {queue}: {{invalid_queue_type,<<\"stream\">>}}"), true),
+            (541, format!("Cannot declare a queue '{queue}': the corresponding feature flag is disabled"), true),
+            (540, "NOT_IMPLEMENTED".to_owned(), true),
+            (406, format!("inequivalent arg 'x-stream-max-segment-size-bytes' for {queue}"), false),
+            (403, format!("access to {queue} refused for user 'u'"), false),
+            (541, format!("Cannot declare a queue '{queue}' on node 'n': coordinator_unavailable"), false),
+        ] {
+            let error = HINTS.of_request("declaring the queue dayfly.stream.log", code, &reply_text);
+            assert_eq!(error.reason().contains("has no streams"), expected, "{error:?}");
+        }
     }
 
     #[test]

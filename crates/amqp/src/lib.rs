@@ -48,7 +48,7 @@ pub use bounds::{Bounds, QueueType};
 #[allow(deprecated, reason = "these are the deprecated aliases")]
 pub use compat::{Ledger, Verdict};
 pub use delivery_limit::DeliveryLimit;
-pub use error::{Hints, Refusal, existing_number, is_of_no_queue, is_of_node_down, is_of_other_type};
+pub use error::{Hints, Refusal, existing_number, is_of_no_queue, is_of_node_down, is_of_other_type, lacks_streams};
 pub use federation::{FEDERATION_WARNING, FORWARDING_HEADERS};
 pub use log_cursor::{LogCursor, LogPosition};
 pub use log_mark::{LOG_MARK, LOG_MARK_BODY, LogMark, Logged};
@@ -60,4 +60,4 @@ pub use queue::{Argument, Arguments, Queue};
 pub use secret::Secret;
 pub use source::Source;
 pub use takeover::{Birth, TAKE_OVER, TAKE_OVER_BODY, TAKE_OVER_MAX, TAKE_OVER_TTL_MS};
-pub use url::{DIFFERENT_VHOSTS, NODE_CONNECT_MS, has_bare_separator, masked, split_urls};
+pub use url::{DIFFERENT_VHOSTS, NODE_CONNECT_MS, has_bare_separator, is_amazon_mq, masked, split_urls};

@@ -25,6 +25,18 @@ pub fn split_urls(list: &str) -> Vec<&str> {
     urls
 }
 
+/// Returns whether a list of broker URLs has a host name of Amazon MQ, such as
+/// `b-1234.mq.eu-west-1.on.aws`. Creating a stream there can lose data.
+pub fn is_amazon_mq(list: &str) -> bool {
+    split_urls(list).into_iter().any(|url| {
+        let authority = url.split(['/', '?']).nth(2).unwrap_or_default();
+        let address = authority.rsplit('@').next().unwrap_or_default();
+        let host = address.split(':').next().unwrap_or_default().to_ascii_lowercase();
+        let labels = Vec::from_iter(host.split('.'));
+        matches!(labels[..], [_, "mq", _, "amazonaws", "com", ..] | [_, "mq", _, "on", "aws", ..])
+    })
+}
+
 /// Returns `text` with URL passwords, and everything after `ticket=`, replaced by `***`.
 pub fn masked(text: &str) -> String {
     let text = Vec::from_iter(split_urls(text).into_iter().map(without_password)).join(",");
@@ -84,7 +96,7 @@ fn ends_with_port(authority: &str) -> bool {
 mod tests {
     use proptest::prelude::*;
 
-    use super::{has_bare_separator, masked, split_urls};
+    use super::{has_bare_separator, is_amazon_mq, masked, split_urls};
 
     proptest! {
         #[test]
@@ -97,6 +109,20 @@ mod tests {
             let list = urls.join(&separator);
             prop_assert_eq!(masked(&list), vec![url("***"); urls.len()].join(","));
             prop_assert_eq!(split_urls(&list), urls);
+        }
+    }
+
+    #[test]
+    fn amazon_mq_is_recognized_by_its_host_name() {
+        for url in [
+            "amqps://u:p@b-1.mq.eu-north-1.on.aws:5671",
+            "amqps://B-1.MQ.us-east-1.amazonaws.com/v",
+            "amqp://h,amqps://u:p@b-1.mq.cn-north-1.amazonaws.com.cn",
+        ] {
+            assert!(is_amazon_mq(url), "{url}");
+        }
+        for url in ["amqp://a.mq.example.com", "amqp://u:b.mq.x.on.aws@h", "amqp://ec2-1.compute.amazonaws.com/a.mq."] {
+            assert!(!is_amazon_mq(url), "{url}");
         }
     }
 

@@ -13,6 +13,7 @@
 //! ```
 
 mod bucket_only;
+pub mod durability;
 mod kind;
 mod names;
 mod provider;
@@ -24,10 +25,11 @@ pub mod table;
 mod values;
 
 pub use bucket_only::{BucketOnlySettings, bucket_url, split_bucket_url};
+pub use durability::Durability;
 pub use kind::{SettingKind, SettingValue, is_name};
 pub use names::{closest, environment_variable, spin_variable, unknown_variables};
 pub use provider::{JwksSource, ProviderSettings};
-pub use replica::{ReplicaSettings, log_mib, queue_type};
+pub use replica::{ReplicaSettings, queue_type};
 pub use setting::{EMBEDDED, LAMBDA, NATIVE, SPIN, Setting, SettingDefault};
 pub use store::{BucketAddress, StoreSettings};
 pub use values::{SettingError, SettingOrigin, SettingValues};

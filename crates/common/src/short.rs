@@ -21,8 +21,6 @@ pub struct ShortSettings {
     pub inbox_bytes: u64,
     /// How long the broker keeps an unused inbox.
     pub retention: Duration,
-    /// Whether a new replica can load the database from a bucket or the broker log.
-    has_shared_copy: bool,
 }
 
 impl ShortSettings {
@@ -44,28 +42,16 @@ impl ShortSettings {
         if bound_ms.is_some_and(|ms| ms > replica.retention_ms / 10) {
             return reject(format!("must be at most a tenth of {}", values.name(&table::RETENTION)));
         }
-        let has_bucket = values.text_given(&table::DATA).is_some_and(|data| data.contains("://"));
         Ok(Some(Self {
             max_staleness: bound_ms.map(Duration::from_millis),
             inbox_bytes: replica.inbox_bytes,
             retention: Duration::from_millis(replica.retention_ms),
-            has_shared_copy: has_bucket || replica.bucket_only.is_some() || replica.log_bytes > 0,
         }))
     }
 
     /// Returns the argument of `Driver::shorten`.
     pub fn policy(&self) -> ShortPolicy {
         ShortPolicy { max_staleness: self.max_staleness, inbox_bytes: self.inbox_bytes, retention: self.retention }
-    }
-
-    /// Returns a warning if the replica's `/v1/status` shows that it had nothing to bootstrap from.
-    pub fn warning(&self, status: &Value) -> Option<&'static str> {
-        let is_alone = status["complete"] == true && status["repair"]["received_bytes"] == 0 && status["members"] == 1;
-        (is_alone && !self.has_shared_copy).then_some(
-            "this replica found no awake peer and has no bucket or broker log, so it started with an empty database, \
-             and its writes can be lost with this environment: set DAYFLY_BROKER_LOG=true, use a bucket, or keep a \
-             replica awake",
-        )
     }
 }
 
@@ -120,16 +106,6 @@ mod tests {
         assert_eq!(read(&[mode, bound]).unwrap().unwrap().max_staleness, Some(Duration::from_secs(7)));
         assert!(read(&[bound]).unwrap_err().to_string().contains("DAYFLY_LINGER"));
         assert!(read(&[mode, bound, ("retention", "60")]).unwrap_err().to_string().contains("DAYFLY_RETENTION"));
-    }
-
-    #[test]
-    fn warns_only_without_a_source_to_bootstrap_from() {
-        let warns = |setting, members: u64| {
-            let status = serde_json::json!({ "complete": true, "members": members, "repair": { "received_bytes": 0 } });
-            read(&[("linger", "confirmed"), setting]).unwrap().unwrap().warning(&status).is_some()
-        };
-        assert!(warns(("log", "false"), 1) && warns(("data", "/tmp/state"), 1));
-        assert!(!warns(("log", "false"), 2) && !warns(("log", "true"), 1) && !warns(("data", "s3://b/p"), 1));
     }
 
     #[test]

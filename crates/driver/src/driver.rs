@@ -444,9 +444,16 @@ impl<H: Host> Driver<H> {
         self.catch_up = None;
     }
 
+    /// Resets the reconnect delay, unless a read of the broker log may still end the connection.
+    fn note_working_link(&mut self) {
+        if !self.wants_log {
+            self.backoff.reset();
+        }
+    }
+
     /// Reports the broker's publish outcomes for frames.
     pub fn settled(&mut self, outcomes: impl IntoIterator<Item = (FrameId, BrokerOutcome)>, now: Now) {
-        self.backoff.reset();
+        self.note_working_link();
         for receipt in outcomes.into_iter().filter_map(|(id, outcome)| self.frames.settle(id, outcome, now.steady)) {
             self.confirm_watch = ConfirmWatch::new(now.steady);
             self.rejection_watch.note(receipt.verdict, now.steady);
@@ -463,7 +470,7 @@ impl<H: Host> Driver<H> {
 
     /// Reports a message delivered from a queue. `tag` is the delivery tag used to acknowledge it.
     pub fn delivered(&mut self, source: Source, tag: u64, body: H::Body, now: Now) {
-        self.backoff.reset();
+        self.note_working_link();
         self.note_echo(&body, now);
         if self.takes_messages() {
             self.messages.deliver(source, tag, body);

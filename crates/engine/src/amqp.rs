@@ -25,21 +25,22 @@ mod greeting;
 mod link;
 mod log_reader;
 mod pool;
+mod rehearsal;
 mod topology;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use dayfly_amqp::{Names, Refusal};
+use dayfly_amqp::{Bounds, Names, Refusal};
 use lapin::Channel;
 use lapin::options::ConfirmSelectOptions;
 use tokio::time::timeout;
 
-use crate::broker::{Attachment, BoxFuture, Broker, BrokerError, Link, LogCursor, LogReader};
+use crate::broker::{Attachment, BoxFuture, Broker, BrokerError, Link, LogCreation, LogCursor, LogReader};
 
-pub use broker_nodes::{BrokerNode, inspect_nodes};
+pub use broker_nodes::{BrokerNode, LogAccess, inspect_log, inspect_nodes};
 pub use config::AmqpConfig;
 pub use dayfly_amqp::{DeliveryLimit, QueueType, masked, split_urls};
 pub use doctor::{FiniteLimits, Flaw, Found, Inspection, Permission, Purged, inspect, inspect_with_inboxes, purge};
@@ -67,6 +68,8 @@ struct AmqpContext {
     publishing: Pool,
     /// When a message from another broker was last reported, in Unix milliseconds.
     federation_reported_ms: AtomicU64,
+    /// Whether the configured log is not used, because the broker has no streams.
+    lacks_streams: AtomicBool,
 }
 
 impl fmt::Debug for AmqpBroker {
@@ -84,8 +87,9 @@ impl AmqpBroker {
         let endpoint = Arc::new(Endpoint::new(&config)?);
         let names = endpoint.names().clone();
         let [consuming, publishing] = [(); 2].map(|()| Pool::new(Arc::clone(&endpoint)));
-        let federation_reported_ms = AtomicU64::new(0);
-        let shared = AmqpContext { config, names, endpoint, consuming, publishing, federation_reported_ms };
+        let (federation_reported_ms, lacks_streams) = (AtomicU64::new(0), AtomicBool::new(false));
+        let shared =
+            AmqpContext { config, names, endpoint, consuming, publishing, federation_reported_ms, lacks_streams };
         Ok(Self { shared: Arc::new(shared) })
     }
 }
@@ -117,10 +121,20 @@ impl Broker for AmqpBroker {
         })
     }
 
+    fn try_creating_log(&self) -> BoxFuture<'_, Result<LogCreation, BrokerError>> {
+        Box::pin(async move {
+            let shared = &self.shared;
+            let (connection, probed) = shared.consuming.take_probed().await?;
+            let creation = shared.with_timeout(&connection, topology::create_log(&connection, probed, shared)).await?;
+            shared.lacks_streams.fetch_or(creation == LogCreation::Unsupported, Ordering::Relaxed);
+            Ok(creation)
+        })
+    }
+
     fn may_have_lost_log<'a>(&'a self, inbox: Option<&'a str>) -> BoxFuture<'a, Result<bool, BrokerError>> {
         Box::pin(async move {
-            let AmqpContext { config, names, consuming, .. } = &*self.shared;
-            if config.log_bytes == 0 {
+            let AmqpContext { names, consuming, .. } = &*self.shared;
+            if !self.shared.has_log() {
                 return Ok(false);
             }
             let (connection, probed) = consuming.take_probed().await?;
@@ -145,7 +159,7 @@ impl Broker for AmqpBroker {
     fn read_log_from(&self, cursor: LogCursor) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>> {
         Box::pin(async move {
             let shared = &self.shared;
-            if shared.config.log_bytes == 0 {
+            if !shared.has_log() {
                 return Err(BrokerError::Refused("this cluster has no broker log".to_owned()));
             }
             // A log reader starts by publishing a marker that shows where to stop reading. Fail
@@ -167,6 +181,15 @@ struct PublishChannel {
 }
 
 impl AmqpContext {
+    fn has_log(&self) -> bool {
+        self.config.log_bytes > 0 && !self.lacks_streams.load(Ordering::Relaxed)
+    }
+
+    /// Returns the limits with which the queues are declared.
+    fn bounds(&self) -> Bounds {
+        Bounds { log_bytes: if self.has_log() { self.config.log_bytes } else { 0 }, ..self.config.bounds() }
+    }
+
     async fn publisher(&self) -> Result<PublishChannel, BrokerError> {
         loop {
             let (connection, probed) = self.publishing.take_probed().await?;

@@ -45,6 +45,12 @@ pub trait Broker: Send + Sync {
         Box::pin(std::future::ready(None))
     }
 
+    /// Creates the broker log if it is missing. If the broker has no streams, it is used without a
+    /// log from then on.
+    fn try_creating_log(&self) -> BoxFuture<'_, Result<LogCreation, BrokerError>> {
+        Box::pin(std::future::ready(Ok(LogCreation::Existed)))
+    }
+
     /// Returns whether a broker log is configured but the log or the named inbox is missing.
     ///
     /// Call this before [`Broker::attach`], which creates both. A missing inbox counts because it
@@ -54,7 +60,8 @@ pub trait Broker: Send + Sync {
     }
 
     /// Opens the broker log at its oldest message, or returns [`BrokerError::Refused`] if the
-    /// cluster has no log. No link is needed, and any number of readers may be open.
+    /// cluster has no log or the broker rejects the read. No link is needed, and any number of
+    /// readers may be open.
     fn read_log(&self) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>>;
 
     /// Like [`Broker::read_log`], but may skip the messages before `cursor`, and those that a later
@@ -62,6 +69,17 @@ pub trait Broker: Send + Sync {
     fn read_log_from(&self, _cursor: LogCursor) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>> {
         self.read_log()
     }
+}
+
+/// The result of [`Broker::try_creating_log`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogCreation {
+    /// The log was already there.
+    Existed,
+    /// The log is new, so it lacks any earlier writes.
+    Created,
+    /// The broker has no streams.
+    Unsupported,
 }
 
 /// Reads the broker log once, up to the newest message at the time it was opened. The reader may be

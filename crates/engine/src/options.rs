@@ -46,6 +46,9 @@ pub struct ReplicaOptions {
     pub config: Config,
     /// The durability required before a write is acknowledged.
     pub confirm: Confirm,
+    /// Replaces `confirm` if the broker has no streams for the log. With `None`, the replica does
+    /// not start there.
+    pub confirm_without_log: Option<Confirm>,
     /// Milliseconds to wait for the broker to confirm a write before responding with 503
     /// `unconfirmed`.
     pub confirm_ms: u64,
@@ -87,6 +90,7 @@ impl ReplicaOptions {
         Self {
             config,
             confirm: Confirm::Broker,
+            confirm_without_log: None,
             confirm_ms: dayfly_driver::CONFIRM_MAX.as_millis() as u64,
             prompt: true,
             lease: Lease::Standing { lease_ms: 60_000 },

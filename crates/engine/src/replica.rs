@@ -12,7 +12,7 @@ use dayfly_driver::{BootstrapFallback, SETTLE_MAX, forget_lease};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 
-use crate::broker::{Attachment, Broker, BrokerError, Link};
+use crate::broker::{Attachment, Broker, BrokerError, Link, LogCreation};
 use crate::checkpoint::CheckpointError;
 use crate::contract::{Request, Response};
 use crate::drive::{self, Counters, LoopCommand, Traffic, Watched};
@@ -109,6 +109,18 @@ async fn first_connection(
     Ok((link, log_may_be_lost))
 }
 
+/// Turns the log off if it is optional and the broker has no streams. Returns whether the log has
+/// just been created.
+async fn settle_optional_log(broker: &dyn Broker, options: &mut ReplicaOptions) -> bool {
+    let Some(confirm) = options.confirm_without_log else { return false };
+    // The first connection reports any error.
+    let creation = broker.try_creating_log().await;
+    if creation == Ok(LogCreation::Unsupported) {
+        (options.confirm, options.config.log_bytes) = (confirm, 0);
+    }
+    creation == Ok(LogCreation::Created)
+}
+
 fn start_error(ended: Ended) -> StartError {
     match ended {
         Ended::Refused(error) => StartError::Broker(error),
@@ -157,6 +169,7 @@ impl Replica {
         if options.confirm == Confirm::Stored && !options.stores() {
             return Err(StartError::Config("`confirm` is `stored`, but no checkpoint store is configured".to_owned()));
         }
+        let is_log_new = settle_optional_log(&*broker, &mut options).await;
         options.config.component_hash = runtime.component_hash().to_owned();
         let servers = if options.config.bootstrap_ms > 0 { broker.servers().await } else { None };
         let servers = servers.map(|count| u32::try_from(count).unwrap_or(u32::MAX));
@@ -184,7 +197,7 @@ impl Replica {
         let started = instance.start(&options.config).map_err(failed)?;
         let attachment = Attachment { name: started.name.clone(), retention_ms: options.config.retention_ms };
         let (link, log_may_be_lost, unreachable) = match first_connection(&*broker, &attachment).await {
-            Ok((link, log_may_be_lost)) => (link, log_may_be_lost, None),
+            Ok((link, log_may_be_lost)) => (link, log_may_be_lost || is_log_new, None),
             // A function has no supervisor that waits for the broker, and its requests cannot wait.
             Err(error @ BrokerError::Unreachable(_)) if is_function && options.stores() => (None, true, Some(error)),
             Err(error) => return Err(StartError::Broker(error)),

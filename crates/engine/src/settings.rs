@@ -1,9 +1,9 @@
 //! Converts the shared settings to the engine's types.
 
-use dayfly_common::settings::ReplicaSettings;
+use dayfly_common::settings::{Durability, ReplicaSettings};
 
 use crate::contract::Config;
-use crate::{KeyLimits, default_config};
+use crate::{Confirm, KeyLimits, ReplicaOptions, default_config};
 
 impl From<&ReplicaSettings> for Config {
     fn from(settings: &ReplicaSettings) -> Self {
@@ -15,7 +15,7 @@ impl From<&ReplicaSettings> for Config {
             combine_above: settings.combine_above,
             combine_ms: settings.combine_ms,
             store_bytes: settings.store_bytes,
-            log_bytes: settings.log_bytes,
+            log_bytes: settings.durability.log_bytes,
             ..default_config(&settings.cluster)
         }
     }
@@ -24,6 +24,19 @@ impl From<&ReplicaSettings> for Config {
 impl From<&ReplicaSettings> for KeyLimits {
     fn from(settings: &ReplicaSettings) -> Self {
         Self { window_ms: settings.idempotency_ms, budget_bytes: settings.idempotency_bytes }
+    }
+}
+
+impl ReplicaOptions {
+    /// Sets when writes are acknowledged.
+    #[must_use]
+    pub fn with_durability(self, durability: &Durability) -> Self {
+        let confirm = |word: &str| Confirm::of_word(word).expect("the settings table allows only these words");
+        Self {
+            confirm: confirm(&durability.confirm),
+            confirm_without_log: durability.confirm_without_log.as_deref().map(confirm),
+            ..self
+        }
     }
 }
 

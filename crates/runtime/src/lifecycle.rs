@@ -159,12 +159,6 @@ impl HostRuntime {
 
     fn finish_invocation(&mut self) {
         let status = self.driver.is_awake().then(|| self.status());
-        let warning = self.settings.short.as_ref().zip(status.as_ref()).and_then(|(short, it)| short.warning(it));
-        if let Some(warning) = warning.map(str::to_owned)
-            && !std::mem::replace(&mut self.lifecycle.has_warned, true)
-        {
-            self.log("warn", warning);
-        }
         short::finish_invocation(&mut self.driver, status.as_ref(), now());
     }
 

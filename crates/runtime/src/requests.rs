@@ -210,8 +210,10 @@ impl HostRuntime {
             self.respond(id, response.with([("dayfly-final", "true")]));
         } else if open.waits.is_stream(&open.request.path) {
             self.open_stream(id, response);
-        } else if let Some(timeout) = open.waits.timeout.filter(|_| is_not_yet(response.status, &response.body)) {
-            let until = open.arrived + timeout;
+        } else if open.waits.awaits_better(response.status, &response.headers, &response.body) {
+            // Without a broker, the bootstrap cannot finish.
+            let wait_ms = if self.driver.is_unreachable(now()) { 0 } else { self.settings.values.bootstrap_wait_ms() };
+            let until = open.arrived + open.waits.limit(Duration::from_millis(wait_ms));
             self.hold_long_poll(id, response, until);
         } else if let Some(frame) = after.filter(|_| open.confirmation.broker != BrokerWait::Never) {
             let bytes = response.body.len();

@@ -75,13 +75,14 @@ impl RuntimeSettings {
     pub fn new(values: SettingValues, platform: HostPlatform) -> Result<Self, String> {
         let shared = ReplicaSettings::new(&values)?;
         let is_bucket_only = shared.bucket_only.is_some();
-        let confirm = match values.text(&table::CONFIRM) {
+        let confirm = match shared.durability.confirm.as_str() {
             "stored" | "both" | "store" if is_bucket_only => "broker",
             confirm => confirm,
         };
         let confirm_rules = ConfirmRules {
             default: Confirmation::new(!matches!(confirm, "local" | "store"), !matches!(confirm, "local" | "broker")),
-            can_store: values.is_given(&table::DATA) || (platform.process == ProcessModel::OnDemand && !is_bucket_only),
+            can_store: shared.durability.data.is_some()
+                || (platform.process == ProcessModel::OnDemand && !is_bucket_only),
             is_strict: shared.strict_confirm,
             is_bucket_only,
         };
@@ -110,12 +111,13 @@ impl RuntimeSettings {
     /// Returns `config.bootstrap-ms`, given the number of peers that can serve the bootstrap and
     /// where the database is if there is no broker log.
     pub(crate) fn bootstrap_ms(&self, servers: u32, without_log: BootstrapFallback) -> u32 {
-        let fallback = if self.shared.log_bytes > 0 { BootstrapFallback::Log } else { without_log };
+        let fallback = if self.shared.durability.log_bytes > 0 { BootstrapFallback::Log } else { without_log };
         fallback.bootstrap_ms(Some(servers), BOOTSTRAP_MS)
     }
 
     pub(crate) fn link(&self, url: &str, read: AddressReader, name: String) -> Result<LinkSettings, String> {
-        let ReplicaSettings { inbox_bytes, log_bytes, queue_type, .. } = self.shared;
+        let ReplicaSettings { inbox_bytes, queue_type, .. } = self.shared;
+        let log_bytes = self.shared.durability.log_bytes;
         Ok(LinkSettings {
             addresses: BrokerAddresses::read(url, random(), read)?,
             ca: self.values.text_given(&table::CA_FILE).map(str::to_owned),
@@ -164,7 +166,7 @@ impl RuntimeSettings {
             store_bytes: self.shared.store_bytes,
             combine_above: self.shared.combine_above,
             combine_ms: self.shared.combine_ms,
-            log_bytes: self.shared.log_bytes,
+            log_bytes: self.shared.durability.log_bytes,
         }
     }
 }

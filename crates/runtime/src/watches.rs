@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use dayfly_common::http::HostError;
 use dayfly_common::http::wait::{
-    COMMENT, COMMENT_EVERY, HELD_WRITES_MAX, RETRY, STREAM_HEADERS, ends_stream, event_prefix_if_changed, is_not_yet,
-    is_read,
+    COMMENT, COMMENT_EVERY, HELD_WRITES_MAX, RETRY, STREAM_HEADERS, ends_stream, event_prefix_if_changed, is_read,
 };
 use dayfly_common::settings::table;
 use dayfly_common::watches::ReadId;
@@ -99,7 +98,9 @@ impl HostRuntime {
         let Some(open) = self.requests.open.get_mut(&id) else { return };
         let PlainResponse { status, headers, body } = response;
         match &mut open.progress {
-            RequestProgress::Polling(latest) if is_not_yet(*status, body) => *latest = response.clone(),
+            RequestProgress::Polling(latest) if open.waits.awaits_better(*status, headers, body) => {
+                *latest = response.clone()
+            }
             RequestProgress::Polling(_) => self.respond_once_stored(id, response.clone()),
             RequestProgress::Streaming { .. } if ends_stream(*status, headers) => self.close_stream(id),
             RequestProgress::Streaming { is_paused: false } => {

@@ -50,6 +50,8 @@ pub struct ConnectionLimits {
     pub waiting: usize,
     /// The total memory for large request bodies and responses, in bytes.
     pub buffer_bytes: usize,
+    /// How long a request without `prefer: wait` waits for a bootstrapping replica.
+    pub bootstrap_wait: Duration,
 }
 
 impl ConnectionLimits {
@@ -59,6 +61,7 @@ impl ConnectionLimits {
             served: values.number(&CONNECTIONS) as usize,
             waiting: values.number(&WATCHES) as usize,
             buffer_bytes: (values.number(&BUFFER_MIB) << 20) as usize,
+            bootstrap_wait: Duration::from_millis(values.bootstrap_wait_ms()),
         }
     }
 }
@@ -69,6 +72,7 @@ pub struct ConnectionSlot {
     connection_permits: Arc<Semaphore>,
     permit: Mutex<Option<OwnedSemaphorePermit>>,
     waiting: Arc<Semaphore>,
+    pub(super) bootstrap_wait: Duration,
     /// Limits the writes that are repeated after `not_yet`.
     pub(super) held_writes: Arc<Semaphore>,
     shutdown: watch::Receiver<bool>,
@@ -156,6 +160,7 @@ pub async fn serve<H: ReplicaBackend>(
                     connection_permits,
                     permit: Mutex::new(Some(permit)),
                     waiting,
+                    bootstrap_wait: connections_max.bootstrap_wait,
                     held_writes: Arc::clone(&held_writes),
                     shutdown: shutdown.clone(),
                     budget,

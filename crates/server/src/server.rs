@@ -190,10 +190,10 @@ async fn route<H: ReplicaBackend>(
             .unwrap_or_else(HttpServerError::into_response);
     }
     let only_reads = is_read(&request.method, &request.path);
-    let reply = match wait_options.timeout {
-        timeout if !only_reads => Box::pin(write::send(backend, name, request, timeout, slot)).await,
-        Some(timeout) => Box::pin(watch::long_poll(backend, name, request, timeout, slot)).await,
-        None => backend.invoke(name, request).await,
+    let reply = if only_reads {
+        Box::pin(watch::long_poll(backend, name, request, &wait_options, slot)).await
+    } else {
+        Box::pin(write::send(backend, name, request, &wait_options, slot)).await
     };
     drop(charge);
     let respond = |mut reply: contract::Response| {

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use dayfly_common::http::wait::{
     COMMENT, COMMENT_EVERY, EVENT_END, RETRY, STREAM_HEADERS, WaitOptions, ends_stream, event_prefix_if_changed,
-    is_not_yet,
 };
 use dayfly_engine::Watched;
 use dayfly_engine::contract::{self, Request};
@@ -25,29 +24,30 @@ const REWATCH_DELAY: Duration = Duration::from_millis(100);
 /// client to reconnect.
 const TRIES_MAX: u32 = 300;
 
-/// Serves a read as a long poll, responding once there is a result or `timeout` has passed.
+/// Serves a read, responding once there is a result or the wait that `options` allow has passed.
 pub async fn long_poll<H: ReplicaBackend>(
     backend: &H,
     name: Option<&str>,
     request: Request,
-    timeout: Duration,
+    options: &WaitOptions,
     slot: &Arc<ConnectionSlot>,
 ) -> Result<contract::Response, HttpServerError> {
+    let timeout = options.limit(slot.bootstrap_wait);
     let until = Instant::now() + timeout;
     let response = backend.invoke(name, request.clone()).await?;
-    if !is_not_yet(response.status, &response.body) || timeout.is_zero() {
+    if !options.awaits_better(response.status, &response.headers, &response.body) || timeout.is_zero() {
         return Ok(response);
     }
     // Box the large retry future so that it costs memory only when used. Clients send `prefer:
     // wait` with every request, but few requests need to wait.
-    Box::pin(retry(backend, name, request, response, until, slot)).await
+    Box::pin(retry(backend, name, (request, options), response, until, slot)).await
 }
 
 /// Repeats a read whose response was 304 or `not_yet`, until it succeeds or the deadline passes.
 async fn retry<H: ReplicaBackend>(
     backend: &H,
     name: Option<&str>,
-    request: Request,
+    (request, options): (Request, &WaitOptions),
     mut response: contract::Response,
     until: Instant,
     slot: &Arc<ConnectionSlot>,
@@ -63,7 +63,7 @@ async fn retry<H: ReplicaBackend>(
             }
         };
         while let Some(update) = next(&mut watched, until, slot).await {
-            let is_result = !is_not_yet(update.status, &update.body);
+            let is_result = !options.awaits_better(update.status, &update.headers, &update.body);
             if is_result && update.body.len() > FREE_BYTES {
                 // Each long poll gets its own copy of the body, so check that the memory budget for
                 // responses is not exhausted.

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_common::settings::{
-    LAMBDA, ProviderSettings, ReplicaSettings, SettingError, SettingOrigin, SettingValues, StoreSettings,
+    Durability, LAMBDA, ProviderSettings, ReplicaSettings, SettingError, SettingOrigin, SettingValues, StoreSettings,
     environment_variable, table,
 };
 use dayfly_common::short::{LINGER_CONFIRMED, ShortSettings};
 use dayfly_engine::bucket::Bucket;
 use dayfly_engine::contract::Config;
-use dayfly_engine::{AmqpConfig, BucketBroker, Confirm, KeyLimits, Keys};
+use dayfly_engine::{AmqpConfig, BucketBroker, KeyLimits, Keys};
 
 /// Allowed range, in seconds, of how long the replica stays awake after a response. A Lambda
 /// invocation lasts 900 s at most.
@@ -33,7 +33,7 @@ pub struct LambdaSettings {
     pub keys: Keys,
     pub provider: Option<ProviderSettings>,
     pub key_limits: KeyLimits,
-    pub confirm: Confirm,
+    pub durability: Durability,
     pub strict_confirm: bool,
     /// The bucket for checkpoints, if any. It is not accessed before the first event.
     pub bucket: Option<Arc<Bucket>>,
@@ -45,7 +45,7 @@ pub struct LambdaSettings {
     /// Whether writes are published immediately when no earlier message is in flight to the broker.
     /// False if a fixed batching delay is configured.
     pub adaptive_batching: bool,
-    /// How long a request waits for the bootstrap to finish before it is served from partial state.
+    /// How long a request waits for the bootstrap to finish.
     pub bootstrap_wait: Duration,
     pub linger: Linger,
     /// Set if `linger` is [`Linger::Confirmed`].
@@ -79,22 +79,21 @@ impl LambdaSettings {
         let broker = AmqpConfig {
             inbox_bytes: settings.inbox_bytes,
             queue_type: settings.queue_type,
-            log_bytes: settings.log_bytes,
+            log_bytes: settings.durability.log_bytes,
             ca_file: values.text_given(&table::CA_FILE).map(PathBuf::from),
             connect_ms: CONNECT_MS,
             ..AmqpConfig::new(values.required_text(&table::BROKER)?, &settings.cluster)
         };
-        let confirm =
-            Confirm::of_word(values.text(&table::CONFIRM)).expect("the settings table only allows valid confirm modes");
         let store = StoreSettings::new(&values)?;
-        let bucket =
-            values.text_given(&table::DATA).map(|url| Bucket::open_with(url, &settings.cluster, &store)).transpose();
+        let bucket = settings
+            .durability
+            .data
+            .as_deref()
+            .map(|url| Bucket::open_with(url, &settings.cluster, &store))
+            .transpose();
         let bucket = bucket.map_err(|reason| values.reject(&table::DATA, &reason))?.map(Arc::new);
         let bucket_broker =
             settings.bucket_only.as_ref().map(|it| BucketBroker::open(it, &settings.cluster)).transpose()?;
-        if confirm == Confirm::Stored && bucket.is_none() {
-            return Err("DAYFLY_CONFIRM can be `stored` only with DAYFLY_DATA".to_owned());
-        }
         let [token_keys, cluster_keys] =
             [&table::TOKEN_KEYS, &table::CLUSTER_KEYS].map(|it| values.secret_given(it).cloned());
         Ok(Self {
@@ -104,7 +103,7 @@ impl LambdaSettings {
             key_limits: KeyLimits::from(&settings),
             keys: Keys { cluster: settings.cluster, token_keys, cluster_keys },
             provider: ProviderSettings::new(&values)?,
-            confirm,
+            durability: settings.durability,
             strict_confirm: settings.strict_confirm,
             bucket,
             save_every: Duration::from_secs_f64(values.seconds(&table::SAVE_SECONDS)),
@@ -116,14 +115,6 @@ impl LambdaSettings {
             short: ShortSettings::new(&values)?,
             component_dir: values.text_given(&table::COMPONENT_DIR).map(PathBuf::from),
         })
-    }
-
-    /// Returns whether the broker log is enabled, and the broker has a host name of Amazon MQ.
-    pub fn has_log_on_amazon_mq(&self) -> bool {
-        let url: &str = self.broker.url.as_ref();
-        self.broker.log_bytes > 0
-            && url.contains(".mq.")
-            && [".amazonaws.com", ".on.aws"].iter().any(|it| url.contains(it))
     }
 }
 
@@ -199,9 +190,9 @@ mod tests {
         let environment = read(&[BROKER, ("AWS_REGION", "eu-north-1"), ("DAYFLY_ZONE", "")]).expect("valid settings");
         assert_eq!((environment.config.host.as_str(), environment.config.region.as_str()), ("lambda", "eu-north-1"));
         assert_eq!((environment.config.zone.as_str(), environment.config.name), ("", None));
-        assert_eq!((environment.broker.cluster.as_str(), environment.broker.log_bytes), ("local", 0));
+        assert_eq!((environment.broker.cluster.as_str(), environment.broker.log_bytes), ("local", 512 << 20));
         assert_eq!(environment.linger, Linger::Quiet(QUIET_DEFAULT));
-        assert_eq!(environment.confirm, Confirm::Broker);
+        assert_eq!(environment.durability.confirm, "broker");
     }
 
     #[test]
@@ -221,20 +212,11 @@ mod tests {
         assert_eq!((environment.config.region.as_str(), environment.config.retention_ms), ("mine", 60_000));
         assert_eq!((environment.broker.cluster.as_str(), environment.config.cluster.as_str()), ("c-1", "c-1"));
         assert_eq!((environment.config.log_bytes, environment.broker.log_bytes), (1 << 30, 1 << 30));
-        assert_eq!(environment.confirm, Confirm::Local);
+        assert_eq!(environment.durability.confirm, "local");
         assert_eq!(environment.linger, Linger::For(Duration::from_secs(30)));
         let linger = |value| read(&[BROKER, ("DAYFLY_LINGER", value), ("LINGER", "1")]).expect("valid settings").linger;
         assert_eq!(linger("quiet:0.5"), Linger::Quiet(Duration::from_millis(500)));
         assert_eq!(linger("0"), Linger::For(Duration::ZERO));
-    }
-
-    #[test]
-    fn the_broker_log_on_amazon_mq_is_detected() {
-        let is_detected = |broker, log| {
-            read(&[("DAYFLY_BROKER", broker), ("DAYFLY_BROKER_LOG", log)]).expect("valid").has_log_on_amazon_mq()
-        };
-        let managed = "amqps://u:p@b-1.mq.eu-north-1.on.aws:5671";
-        assert!(is_detected(managed, "true") && !is_detected(managed, "false") && !is_detected(BROKER.1, "true"));
     }
 
     #[test]

@@ -9,6 +9,7 @@ mod telemetry;
 
 use std::env;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use dayfly_common::http::origin::OriginPolicy;
 use dayfly_common::settings::table;
@@ -29,7 +30,9 @@ use crate::{InitError, environment, prepare, variable};
 /// The `host` that the layer's replicas report in the member list.
 const HOST: &str = "layer";
 /// The limits of the HTTP server, whose only client is one function.
-const LIMITS: ConnectionLimits = ConnectionLimits { served: 256, waiting: 256, buffer_bytes: 64 << 20 };
+/// `ReplicaManager` makes requests wait for the bootstrap, so the server need not.
+const LIMITS: ConnectionLimits =
+    ConnectionLimits { served: 256, waiting: 256, buffer_bytes: 64 << 20, bootstrap_wait: Duration::ZERO };
 /// How long before the invocation's deadline the extension stops waiting for the handler. The
 /// replica starts to suspend soon after, and would reject the handler's last requests.
 const HANDLER_MARGIN_MS: u64 = 2 * DEADLINE_MARGIN_MS;

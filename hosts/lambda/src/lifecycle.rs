@@ -5,7 +5,6 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -51,9 +50,6 @@ pub struct ReplicaManager {
     running: Mutex<Option<RunningReplica>>,
     /// A start that a deadline has interrupted. Loading a bucket can take several invocations.
     loading: Mutex<Option<Starting>>,
-    /// Whether the deployment has been checked for a source to bootstrap from.
-    is_checked: AtomicBool,
-    start_failure: std::sync::Mutex<Option<String>>,
 }
 
 #[derive(Clone)]
@@ -169,7 +165,6 @@ impl ReplicaManager {
             environment,
             running: Mutex::new(None),
             loading: Mutex::new(None),
-            is_checked: AtomicBool::new(false),
             start_failure: None.into(),
         })
     }
@@ -218,14 +213,13 @@ impl ReplicaManager {
 
     async fn start(&self, grant: Grant) -> Result<RunningReplica, ReplicaUnavailable> {
         let options = ReplicaOptions {
-            confirm: self.environment.confirm,
             objects: self.environment.bucket.clone().map(|bucket| bucket as Arc<dyn Objects>),
             save_every_ms: self.environment.save_every.as_millis() as u64,
             hold_folding: self.environment.hold_folding,
             calls: self.environment.trigger_hosts.clone().map(dayfly_engine::webhook::calls),
             prompt: self.environment.adaptive_batching,
             lease: Lease::Granted { first: grant, margin_ms: GRANT_MARGIN_MS },
-            ..ReplicaOptions::standing(self.environment.config.clone())
+            ..ReplicaOptions::standing(self.environment.config.clone()).with_durability(&self.environment.durability)
         };
         let started = Instant::now();
         let replica = self
@@ -279,9 +273,8 @@ impl ReplicaManager {
         // once.
         for _ in 0..2 {
             let running = self.ensure_awake(grant, deadline).await?;
-            // Wait for the bootstrap, so that the response includes the peers' data. After the
-            // timeout, the replica responds from partial state and marks the response as
-            // incomplete. Without a broker there is nothing to wait for.
+            // A replica that is still bootstrapping responds with `not_yet`, so wait for it. Without
+            // a broker there is nothing to wait for.
             let rest = deadline.saturating_duration_since(Instant::now());
             if !running.is_frozen() && running.replica.report().unlinked.is_none() {
                 running.wait_complete(self.environment.bootstrap_wait.min(rest / 2)).await;
@@ -301,18 +294,8 @@ impl ReplicaManager {
 
     /// Ends a short invocation, and waits until the replica is frozen or `deadline` passes.
     pub async fn finish_invocation(&self, running: &RunningReplica, deadline: Instant) {
-        let finished = async {
-            if let Some(short) = &self.environment.short
-                && running.replica.report().complete
-                && !self.is_checked.swap(true, Ordering::Relaxed)
-                && let Some(warning) = short.warning(&running.status().await)
-            {
-                warn!(replica = running.replica.name(), "{warning}");
-            }
-            running.replica.finish_invocation().await
-        };
         // After a timeout, the replica finishes suspending when the process resumes.
-        let _ = timeout_at(deadline, finished).await;
+        let _ = timeout_at(deadline, running.replica.finish_invocation()).await;
     }
 
     pub async fn leave(&self, deadline: Instant) {
@@ -322,16 +305,6 @@ impl ReplicaManager {
             let (replica, unsent) = (running.replica.name(), running.replica.report().unsent_writes);
             if unsent > 0 {
                 warn!(replica, "the replica stopped with {unsent} writes that the broker has not accepted");
-            }
-            // Lambda leaves no time to serve peers, and a frozen replica does not know who runs.
-            if self.environment.bucket.is_none()
-                && self.broker.bucket().is_none()
-                && self.environment.config.log_bytes == 0
-            {
-                warn!(
-                    replica,
-                    "stopped without a bucket or broker log: the data is lost unless another replica has it"
-                );
             }
         }
     }

@@ -151,9 +151,6 @@ fn prepare(layer: Option<&LayerFiles>) -> Result<(ReplicaManager, Option<Gate>, 
         return Err(bad(MANAGED_INSTANCES.to_owned()));
     }
     let environment = layer.map_or_else(|| LambdaSettings::read(variable), LayerFiles::settings).map_err(bad)?;
-    if environment.has_log_on_amazon_mq() {
-        warn!("Amazon MQ does not support streams and can lose data: set DAYFLY_BROKER_LOG=false, and use DAYFLY_DATA");
-    }
     let limits = Limits::for_store(INSTANCES, environment.config.store_bytes, environment.key_limits);
     // A full database with its materialized views needs up to four times `store_bytes`, so warn if
     // the Lambda function has less memory. Comparing with the memory limit in `limits` would warn

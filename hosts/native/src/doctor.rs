@@ -10,8 +10,10 @@ use std::process::ExitCode;
 use clap::Args;
 use dayfly_cli::{TextTable, text};
 use dayfly_common::http::outbound;
-use dayfly_common::settings::{ProviderSettings, SettingValues, table};
-use dayfly_engine::amqp::{self, BrokerNode, DeliveryLimit, FiniteLimits, Flaw, Found, Inspection, Permission};
+use dayfly_common::settings::{Durability, ProviderSettings, SettingValues, durability, table};
+use dayfly_engine::amqp::{
+    self, BrokerNode, DeliveryLimit, FiniteLimits, Flaw, Found, Inspection, LogAccess, Permission,
+};
 use dayfly_engine::{AmqpConfig, BrokerError};
 use serde_json::json;
 
@@ -21,14 +23,14 @@ use crate::settings::{Doctor, SettingsArgs, masked};
 const HELP: &str = "\
 Checks whatever is configured: the broker, the directory or bucket, certificates and keys.
 
-Inspects the broker and tests the operations that replicas need, using a temporary queue and exchange
-(and a temporary stream with --broker-log). It does not change the cluster's queues or data. If the
-broker is a bucket, it tests conditional writes on the object `check`, and loads the database.
+Inspects the broker, makes the requests of a starting replica on temporary queues, and reads the broker
+log at every address. It does not change the cluster's queues or data. If the broker is a bucket, it
+tests conditional writes on the object `check`, and loads the database.
 
 Each line starts with a result:
   ok    the check passed
   warn  a cluster can run, but read the advice
-  fail  a cluster cannot run (or not with --broker-log), or the broker drops confirmed writes
+  fail  a cluster cannot run, or the broker drops confirmed writes
 
 AMQP cannot list queues, so only the inboxes named by --inbox are checked.
 
@@ -116,9 +118,12 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
             "no broker is configured, so only `dayfly up` can run".to_owned(),
             "set --broker to connect several processes",
         )],
-        _ => check_broker(&replica::with_queue_settings(&values, replica::require_amqp(&values)?), &args.inbox)?,
+        _ => match Durability::new(&values) {
+            Ok(durability) => check_broker(&values, &durability, &args.inbox)?,
+            Err(error) => vec![fail(error.to_string(), "change the settings")],
+        },
     };
-    checks.extend(values.text_given(&table::DATA).map(|data| check_storage(&values, data)));
+    checks.extend(durability::data(&values).map(|data| check_storage(&values, data)));
     checks.extend(values.is_given(&table::CA_FILE).then(|| match outbound::tls(None) {
         Ok(_) => ok("ca-file has certificates".to_owned()),
         Err(reason) => fail(reason, "pass a PEM file of certificate authorities"),
@@ -136,18 +141,42 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     Ok(if healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn check_broker(config: &AmqpConfig, inboxes: &[String]) -> anyhow::Result<Vec<Check>> {
+fn check_broker(values: &SettingValues, durability: &Durability, inboxes: &[String]) -> anyhow::Result<Vec<Check>> {
+    let config = &replica::with_queue_settings(values, durability, replica::require_amqp(values)?);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     Ok(match runtime.block_on(amqp::inspect_with_inboxes(config, inboxes)) {
-        Ok((inspection, limits)) => {
+        Ok((mut inspection, limits)) => {
             let mut checks = vec![ok(format!("connected to {} ({})", masked(&config.url), inspection.product))];
+            if durability.confirm_without_log.is_some() {
+                checks.extend(excuse_missing_streams(&mut inspection));
+            }
             checks.extend(examine(&inspection, &limits, config));
             checks.extend(broker_nodes(&runtime.block_on(amqp::inspect_nodes(config))?));
+            checks.extend(runtime.block_on(amqp::inspect_log(config))?.iter().map(log_access));
             checks.push(federation(runtime.block_on(amqp::is_federated(config))));
             checks
         }
         Err(error) => vec![connection_failure(config, &error)],
     })
+}
+
+/// Replaces the failure to declare a stream, for a cluster that then runs without a log.
+fn excuse_missing_streams(inspection: &mut Inspection) -> Option<Check> {
+    let lacks_streams = |it: &Permission| {
+        it.what == Permission::STREAM && it.refused.as_ref().is_some_and(|reason| reason.contains("has no streams"))
+    };
+    inspection.permissions.remove(inspection.permissions.iter().position(lacks_streams)?);
+    Some(ok("the broker has no streams, so the cluster runs without a broker log".to_owned()))
+}
+
+fn log_access(LogAccess { address, error }: &LogAccess) -> Check {
+    match error {
+        None => ok(format!("the broker log can be read at {address}")),
+        Some(error) => fail(
+            format!("the broker log cannot be read at {address}: {error}"),
+            "correct that, or remove the address from --broker",
+        ),
+    }
 }
 
 fn check_storage(values: &SettingValues, data: &str) -> Check {
@@ -292,8 +321,10 @@ fn permission(permission: &Permission) -> Check {
     match &permission.refused {
         None => ok(format!("this user may {}", permission.what)),
         Some(reason) => {
-            let advice = if permission.what.contains("stream") {
-                "enable streams (RabbitMQ 3.10 or later, feature flag stream_queue), or run without --broker-log"
+            let advice = if permission.what == Permission::STREAM {
+                "enable streams (RabbitMQ 3.10 or later, feature flag stream_queue), or set --data to a bucket"
+            } else if permission.what == Permission::REPLICA {
+                "no replica can run on this broker as it is: correct any other failure, or use RabbitMQ 3.10 or later"
             } else if reason.contains("overflow") {
                 "apply a higher-priority policy without `overflow` to the queues matching `^dayfly\\..*\\.node\\.`"
             } else {
@@ -417,7 +448,7 @@ mod tests {
             ],
             permissions: vec![
                 Permission { what: "declare a queue", refused: None },
-                Permission { what: "keep a log (a stream)", refused: Some("no".to_owned()) },
+                Permission { what: Permission::STREAM, refused: Some("no".to_owned()) },
             ],
         };
         let checks = examine(&inspection, &FiniteLimits::new(), &AmqpConfig::new("amqp://h", "c"));

@@ -9,7 +9,9 @@ use std::time::Duration;
 use anyhow::Context;
 use dayfly_cli::Failure;
 use dayfly_common::http::origin::OriginPolicy;
-use dayfly_common::settings::{BucketOnlySettings, ReplicaSettings, StoreSettings, bucket_url, log_mib, queue_type};
+use dayfly_common::settings::{
+    BucketOnlySettings, Durability, ReplicaSettings, StoreSettings, bucket_url, durability, queue_type,
+};
 use dayfly_engine::bucket::Bucket;
 use dayfly_engine::contract::Config;
 use dayfly_engine::{
@@ -21,9 +23,9 @@ use tokio::runtime::Handle;
 
 use crate::COMPONENT;
 use crate::settings::table::{
-    ALLOW_HOST, ALLOW_ORIGIN, AWAKE_SECONDS, BROKER, BURST_MS, CA_FILE, CLUSTER, CLUSTER_KEYS, CONFIRM, DATA,
-    HOLD_FOLDING, IDEMPOTENCY_MIB, IDEMPOTENCY_SECONDS, INBOX_MIB, LISTEN, SAVE_SECONDS, STORE_MIB, STRICT_CONFIRM,
-    TOKEN_JWKS, TOKEN_KEYS, TRIGGER_HOSTS,
+    ALLOW_HOST, ALLOW_ORIGIN, AWAKE_SECONDS, BROKER, BURST_MS, CA_FILE, CLUSTER, CLUSTER_KEYS, DATA, HOLD_FOLDING,
+    IDEMPOTENCY_MIB, IDEMPOTENCY_SECONDS, INBOX_MIB, LISTEN, SAVE_SECONDS, STORE_MIB, STRICT_CONFIRM, TOKEN_JWKS,
+    TOKEN_KEYS, TRIGGER_HOSTS,
 };
 use crate::settings::{SettingError, SettingValues};
 
@@ -36,18 +38,6 @@ pub const COMPILING: &str =
 const AWAKE_SECONDS_MIN: f64 = 1.0;
 /// How long remaining tasks get to finish when a tokio runtime shuts down.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
-
-/// Builds the component configuration that all replicas share, without a name, region or zone.
-pub fn config(values: &SettingValues) -> Result<Config, SettingError> {
-    let mut config = Config::from(&ReplicaSettings::new(values)?);
-    if confirm(values) == Confirm::Stored && values.text_given(&DATA).is_none() && bucket_url(values).is_none() {
-        return Err(values.reject(&CONFIRM, "can be `stored` only with --data"));
-    }
-    if uses_adaptive_batching(values) && confirm(values) == Confirm::Local {
-        config.burst_ms = LOCAL_CONFIRM_BATCH_MS;
-    }
-    Ok(config)
-}
 
 pub fn limits(values: &SettingValues, instances: u32) -> Limits {
     Limits::for_store(instances, values.number(&STORE_MIB) << 20, key_limits(values))
@@ -78,41 +68,36 @@ pub fn unauthenticated_warning(values: &SettingValues) -> Option<String> {
         .then(|| format!("without --token-keys, anyone who can reach {address} can read, change and delete all data"))
 }
 
-/// Builds the options for an always-awake replica, without a name or a checkpoint store.
-pub fn options(values: &SettingValues, config: Config) -> ReplicaOptions {
-    let mut options = ReplicaOptions::standing(config);
-    options.confirm = confirm(values);
+/// Builds the options for an always-awake replica, without a name, region, zone or checkpoint store.
+pub fn options(values: &SettingValues) -> Result<ReplicaOptions, SettingError> {
+    let settings = ReplicaSettings::new(values)?;
+    let mut options = ReplicaOptions::standing(Config::from(&settings)).with_durability(&settings.durability);
     options.hold_folding = values.switch(&HOLD_FOLDING);
     options.calls = values.list_given(&TRIGGER_HOSTS).map(|hosts| dayfly_engine::webhook::calls(hosts.join(",")));
     options.prompt = uses_adaptive_batching(values);
     options.save_every_ms = (values.seconds(&SAVE_SECONDS) * 1_000.0) as u64;
-    options
+    if options.prompt && options.confirm == Confirm::Local {
+        options.config.burst_ms = LOCAL_CONFIRM_BATCH_MS;
+    }
+    Ok(options)
 }
 
 /// Returns the value of `--data` if it is a directory rather than a bucket URL.
 pub fn directory(values: &SettingValues) -> Option<&str> {
-    values.text_given(&DATA).filter(|data| !Bucket::is_url(data))
+    durability::data(values).filter(|data| !Bucket::is_url(data))
 }
 
-/// Returns the startup warning that data is held only in memory, or `None` if it is persisted.
-pub fn memory_only_notice(values: &SettingValues) -> Option<&'static str> {
-    match (values.text_given(&DATA), values.text_given(&BROKER)) {
-        (Some(_), _) => None,
-        (None, Some(_)) if log_mib(values) > 0 || bucket_url(values).is_some() => None,
-        (None, Some(_)) => Some(
-            "data is in memory only and is lost when the last replica stops, unless another replica stores it; \
-             use --data or --broker-log to keep it",
-        ),
-        // Without `--broker`, the broker runs in this process and keeps its log in memory, so do
-        // not suggest `--broker-log`.
-        (None, None) => Some("data is in memory only and is lost when this process stops; use --data to keep it"),
-    }
+/// Returns where the database is stored, or `None` if it is only in memory.
+pub fn storage(values: &SettingValues) -> Result<Option<String>, SettingError> {
+    let Durability { data, log_bytes, .. } = Durability::new(values)?;
+    let log = (log_bytes > 0 && values.is_given(&BROKER)).then_some("the broker log");
+    Ok(data.or(bucket_url(values).or(log).map(str::to_owned)))
 }
 
 /// Opens the bucket if `--data` is a bucket URL, and verifies access to it. Blocks during the
 /// check.
 pub fn bucket(values: &SettingValues) -> anyhow::Result<Option<Arc<dyn Objects>>> {
-    let Some(url) = values.text_given(&DATA).filter(|data| Bucket::is_url(data)) else { return Ok(None) };
+    let Some(url) = durability::data(values).filter(|data| Bucket::is_url(data)) else { return Ok(None) };
     let bucket = Bucket::open_with(url, values.text(&CLUSTER), &StoreSettings::new(values)?)
         .map_err(|reason| values.reject(&DATA, &reason))?;
     run_on_this_thread(|_| async { Ok(archive::probe(&bucket).await?) })?;
@@ -169,10 +154,6 @@ pub fn origin_policy(values: &SettingValues, listener: &TcpListener) -> io::Resu
     Ok(OriginPolicy { origins: list(&ALLOW_ORIGIN), hosts: list(&ALLOW_HOST), check_host: only_by_own_names })
 }
 
-fn confirm(values: &SettingValues) -> Confirm {
-    Confirm::of_word(values.text(&CONFIRM)).expect("the settings parser accepts only valid values")
-}
-
 /// Returns whether write batching is adaptive, delaying a write only while others are in flight.
 /// Setting `--burst-ms` selects a fixed delay instead, for fewer messages.
 fn uses_adaptive_batching(values: &SettingValues) -> bool {
@@ -200,11 +181,11 @@ impl BrokerChoice {
         if let Some(bucket) = bucket_broker(values)? {
             return Ok(Self::Bucket(bucket));
         }
-        let inbox_bytes = values.number(&INBOX_MIB) << 20;
+        let (inbox_bytes, durability) = (values.number(&INBOX_MIB) << 20, Durability::new(values)?);
         Ok(match amqp(values) {
-            Some(config) => Self::Amqp(AmqpConfig { inbox_bytes, ..with_queue_settings(values, config) }),
+            Some(config) => Self::Amqp(AmqpConfig { inbox_bytes, ..with_queue_settings(values, &durability, config) }),
             None => {
-                let (inbox_bytes, log_bytes) = (inbox_bytes as usize, (log_mib(values) << 20) as usize);
+                let (inbox_bytes, log_bytes) = (inbox_bytes as usize, durability.log_bytes as usize);
                 Self::Bus(BusConfig { inbox_bytes, log_bytes, ..BusConfig::default() })
             }
         })
@@ -240,8 +221,8 @@ pub fn amqp(values: &SettingValues) -> Option<AmqpConfig> {
 }
 
 /// Applies the configured broker log size and queue type to `config`.
-pub fn with_queue_settings(values: &SettingValues, config: AmqpConfig) -> AmqpConfig {
-    AmqpConfig { log_bytes: log_mib(values) << 20, queue_type: queue_type(values), ..config }
+pub fn with_queue_settings(values: &SettingValues, durability: &Durability, config: AmqpConfig) -> AmqpConfig {
+    AmqpConfig { log_bytes: durability.log_bytes, queue_type: queue_type(values), ..config }
 }
 
 /// Like [`amqp`], but returns a usage error unless RabbitMQ is configured.

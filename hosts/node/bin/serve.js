@@ -3,9 +3,13 @@
 
 import { connect } from "../src/index.js";
 
+const DEFAULT_DIRECTORY = "./dayfly-data";
+
 try {
   if (process.argv.length > 2) throw new Error("no arguments are accepted; set DAYFLY_BROKER, DAYFLY_LISTEN and so on");
-  const db = await connect();
+  const data = process.env.DAYFLY_DATA || (process.env.DAYFLY_BROKER ? undefined : DEFAULT_DIRECTORY);
+  const db = await connect({ data });
+  if (data) console.error(`dayfly-embedded: data is kept in ${data === ":memory:" ? "memory only" : data}`);
   // `db.closed` reports the error.
   const close = () => db.close().catch(() => {});
   process.once("SIGINT", close).once("SIGTERM", close);

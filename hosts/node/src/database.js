@@ -39,7 +39,7 @@ export class Dayfly extends Client {
     if (options.retryStart === undefined) settings.push(["retry-start", "true"]);
     const given = (/** @type {string} */ name) => givenSetting(name, settings, environment);
     // The longer the retention, the fewer steps a jump of the clock takes (wall-clock.js).
-    if (!given("broker") && !given("data") && given("retention") === undefined) {
+    if (!given("broker") && given("data") === ":memory:" && given("retention") === undefined) {
       settings.push(["retention", String(RETENTION_MAX_SECONDS)]);
     }
     const host = createHost(settings, { environment, log, scheduling, ...options[INTERNALS] });

@@ -40,15 +40,4 @@ export function warnAboutSettings(host, given) {
         "set broker or DAYFLY_BROKER to join the cluster",
     );
   }
-  // A size enables the broker log, unless it is explicitly off.
-  const isSwitched = given("broker-log") || given("log");
-  const hasLog = isSwitched ? host.setting("broker-log") === "true" : given("broker-log-mib") || given("log-mib");
-  const isBucket = /^\s*s3:/i.test(given("broker") ?? "");
-  if (given("broker") && !isBucket && !given("data") && !hasLog) {
-    host.log(
-      "warn",
-      "data is in memory only and is lost when the last replica stops, unless another replica stores it; " +
-        "set data or brokerLog to keep it",
-    );
-  }
 }

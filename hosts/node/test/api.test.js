@@ -189,7 +189,7 @@ for (const page of ["README.md", "docs/guides/redis.md", "docs/guides/embedded.m
 }
 
 test("concurrent writes are applied in the order of their calls", async (t) => {
-  const db = await connect({ env: {}, log() {} });
+  const db = await connect({ env: {}, data: ":memory:", log() {} });
   t.after(() => db.close());
   const { set, get } = db.lwwregister("k");
   const kinds = [(text) => set(text), (text) => set(text, { confirm: "local" }), (text) => set(text.repeat(9000))];

@@ -6,7 +6,7 @@ import { connect } from "dayfly-embedded";
 import { clusterName, setting } from "../../../clients/js/test/servers.js";
 
 export async function open(t, /** @type {import("../index.js").EmbeddedOptions} */ options = {}) {
-  const db = await connect({ env: {}, logLevel: "error", ...options });
+  const db = await connect({ env: {}, logLevel: "error", data: ":memory:", ...options });
   t.after(() => db.close());
   return db;
 }

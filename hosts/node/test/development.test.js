@@ -4,11 +4,17 @@ import assert from "node:assert/strict";
 import { rmSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { test } from "node:test";
-import { connectShared, DayflyError, JsonNumber } from "dayfly-embedded";
+import { connect, connectShared, Dayfly, DayflyError, JsonNumber } from "dayfly-embedded";
 import { newCluster, open, scratchDirectory } from "./databases.js";
 
 /** A second copy of the package, as after a hot reload. */
 const reloaded = createRequire(import.meta.url)("../dist/src/index.js");
+
+test("a database needs a directory, a broker or an explicit choice of memory", async () => {
+  const error = { name: "TypeError", message: /a directory.*broker.*":memory:"/ };
+  await assert.rejects(connect({ env: {} }), error);
+  assert.throws(() => new Dayfly({ env: { DAYFLY_BROKER: "" } }), error);
+});
 
 test("copies of the package share one replica per set of options, until it is closed", async () => {
   const options = { env: {}, storeMib: 8, data: scratchDirectory() };
@@ -16,7 +22,7 @@ test("copies of the package share one replica per set of options, until it is cl
   const [db, same, other] = await Promise.all([
     reloaded.connectShared(options),
     connectShared(reordered),
-    connectShared({ env: {} }),
+    connectShared({ env: {}, data: ":memory:" }),
   ]);
   assert.equal(db, same);
   assert.notEqual(db, other);
@@ -46,18 +52,15 @@ test("open replicas that pile up cause a warning, and closed ones do not", async
   assert.match(messages.join(), /^5 replicas are open.*connectShared/);
 });
 
-test("a cluster without a broker or storage causes a warning", async (t) => {
+test("a cluster without a broker causes a warning", async (t) => {
   for (const [options, expected] of [
     [{ cluster: "shop" }, "has no broker"],
     [{ env: { DAYFLY_CLUSTER: "shop", DAYFLY_BROKER: "" } }, "has no broker"],
     [{ cluster: "shop", logLevel: "error" }, undefined],
-    [newCluster(), "in memory only"],
-    [{ ...newCluster(), brokerLog: false, brokerLogMib: 16 }, "in memory only"],
-    [{ ...newCluster(), brokerLog: true }, undefined],
-    [{ ...newCluster(), data: scratchDirectory() }, undefined],
+    [newCluster(), undefined],
   ]) {
     let log = "";
     await (await open(t, { logLevel: "warn", log: (_, message) => (log += message), ...options })).close();
-    assert.equal(/has no broker|in memory only/.exec(log)?.[0], expected);
+    assert.equal(/has no broker/.exec(log)?.[0], expected);
   }
 });

@@ -43,7 +43,7 @@ test("close flushes writes, ends watches and servers, and lets the process exit"
 });
 
 test("an in-memory database keeps the process alive only while a call waits", async () => {
-  const output = await run(`const db = await connect();
+  const output = await run(`const db = await connect({ data: ":memory:" });
     setTimeout(() => db.gcounter("n").increment(), 200).unref();
     console.log(await db.gcounter("n").until(1));`);
   assert.equal(output, "1");

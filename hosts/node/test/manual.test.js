@@ -53,7 +53,7 @@ test("Testing your application", () => {
 
 test("Live pages in a browser limits each user to their own keys", async (t) => {
   const { tokenFor } = await import(`${cwd}/${save("token.mjs", "guides/browsers.md")}`);
-  const database = new Dayfly({ env: {}, tokenKeys: TOKEN_KEYS, log() {} });
+  const database = new Dayfly({ env: {}, data: ":memory:", tokenKeys: TOKEN_KEYS, log() {} });
   t.after(() => database.close());
   process.env.DAYFLY_TOKEN_KEYS = TOKEN_KEYS;
   t.after(() => delete process.env.DAYFLY_TOKEN_KEYS);

@@ -67,10 +67,6 @@ spec:
       value: 10.96.0.10:53
     - name: cluster
       value: main
-    # Pods have separate stores, and may never run at the same time. The broker log carries each
-    # pod's writes to the others. Set it on every replica of the cluster.
-    - name: broker_log
-      value: "true"
     # To accept the tokens of an identity provider:
     # - name: token_jwks
     #   value: https://id.example.com/.well-known/jwks.json
@@ -89,7 +85,8 @@ spec:
     # - name: trigger_address
     #   value: hooks.example.com
   # By default each pod has its own key-value store, which is deleted with the pod, and a new pod
-  # loads the database from the broker log. With a shared store, the log is optional:
+  # loads the database from the broker log. On a broker without streams, share one store, and set
+  # `broker_log` to "false":
   # runtimeConfig:
   #   keyValueStores:
   #     - name: default

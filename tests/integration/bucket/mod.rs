@@ -20,6 +20,7 @@ use dayfly_tests::counter::CounterFunction;
 use dayfly_tests::function::SimulatedFunction;
 use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
 use dayfly_tests::process::{DayflyProcess, program_file};
+use dayfly_tests::rejecting_proxy::Rejection;
 use serde_json::{Value, json};
 
 use self::garage::Garage;
@@ -45,6 +46,20 @@ fn stored_writes_survive_killing_all_nodes() -> Result<()> {
     drop(nodes);
     // Restart without RabbitMQ, so that the data can only come from the bucket.
     expect_visits(&up(garage, &["--cluster", &cluster])?, 240)
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
+fn bucket_replaces_the_log_on_a_broker_without_streams() -> Result<()> {
+    let (garage, cluster, broker) = (&Garage::start()?, fresh_cluster("bucket"), Rejection::Stream.start_proxy()?);
+    let arguments = ["--broker", &broker, "--cluster", &cluster];
+    let doctor = program(garage)?.arg("doctor").args(arguments).output()?;
+    ensure!(doctor.status.success(), "{doctor:?}");
+    increment_times(up(garage, &arguments)?.url(), 1)?;
+    let function = function(garage, &cluster, &[("DAYFLY_BROKER", &broker)])?;
+    ensure!(function.post(VISITS, &json!({"increment": 1}))?.value()? == 2);
+    function.kill()?;
+    expect_visits(&up(garage, &["--cluster", &cluster])?, 2)
 }
 
 #[test]

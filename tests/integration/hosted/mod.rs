@@ -3,6 +3,7 @@
 
 mod all_hosts;
 mod bounded_counter;
+mod defaults;
 mod errors;
 mod hook;
 mod hosts;

@@ -59,7 +59,7 @@ fn example_handler_counts_across_freezes_and_kills() -> Result<()> {
     let handler = Path::new(env!("CARGO_MANIFEST_DIR")).join("../hosts/lambda/templates/layer/function/app.handler");
     let (code, cluster) = (FunctionCode::python(&handler)?.with_layer(layer_directory()?), fresh_cluster("layer"));
     for totals in [1..=3, 4..=6] {
-        let function = SimulatedFunction::start_code(&code, &cluster, &[("DAYFLY_BROKER_LOG", "true")])?;
+        let function = SimulatedFunction::start_code(&code, &cluster, &[])?;
         for total in totals {
             let response = function.invoke(json!({"page": "a b/é"}))?.response()?;
             ensure!(response == json!({"visits": total}), "{response} instead of {total}");
@@ -210,7 +210,7 @@ fn a_retry_under_the_same_request_id_is_served_like_the_first_attempt() -> Resul
     let wake = TestRequest { path: "/v1/wake".into(), body: br#"{"seconds":1}"#.to_vec(), ..increment() };
     for code in [FunctionCode::layer_test_handler()?, FunctionCode::default()] {
         let cluster = fresh_cluster("retry");
-        let function = SimulatedFunction::start_code(&code, &cluster, &[("DAYFLY_BROKER_LOG", "true")])?;
+        let function = SimulatedFunction::start_code(&code, &cluster, &[])?;
         let id = function.begin(url_event(&increment()))?;
         function.outcome(&id)?.response()?;
         for request in [&wake, &increment()] {

@@ -125,7 +125,7 @@ fn read_fails_rather_than_exceed_the_bound() -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn broker_log_outlives_every_environment() -> Result<()> {
     let cluster = fresh_cluster("short");
-    let variables = [("DAYFLY_BROKER_LOG", "true"), ("DAYFLY_FILL_SECONDS", "30")];
+    let variables = [("DAYFLY_FILL_SECONDS", "30")];
     for (kind, count) in [Layer, Npm, Layer].into_iter().zip(1..) {
         let function = SimulatedFunction::start_code(&kind.code()?, &cluster, &variables)?;
         assert_eq!(call(&function, json!({"op": "write"}))?, json!({"value": count}), "{kind:?}");

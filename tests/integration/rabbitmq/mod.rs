@@ -1,6 +1,7 @@
 //! Tests replicas that run as separate processes and share only a real RabbitMQ. Covers freezes
 //! (SIGSTOP), kills (SIGKILL), inbox overflow and the broker log.
 
+mod broker_log;
 mod failover;
 mod federation;
 mod local_cluster;

@@ -36,12 +36,9 @@ fn later_node_gets_the_stored_data_with_the_next_request() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn pods_converge_through_the_broker_log() -> Result<()> {
-    let manifest = include_str!("../../../hosts/spin/templates/spinapp.yaml");
-    ensure!(manifest.contains("\n    - name: broker_log\n      value: \"true\"\n"), "the manifest must enable the log");
     SpinRuntime::on_each(|runtime| {
         let (cluster, states) = (fresh_cluster("spin"), [SpinStateDirectory::new()?, SpinStateDirectory::new()?]);
-        let start =
-            |state| SpinApplication::start(runtime, &cluster, state, &[("broker_log", "true"), ("fill_ms", "30000")]);
+        let start = |state| SpinApplication::start(runtime, &cluster, state, &[("fill_ms", "30000")]);
         let pods = [start(&states[0])?, start(&states[1])?];
         for (pod, count) in pods.iter().cycle().zip(1..=4) {
             let written = pod.post(VISITS, &json!({"increment": 1}))?;

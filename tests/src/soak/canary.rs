@@ -1,5 +1,5 @@
 //! Canary keys, which are written before the load starts and never change. A replica that returns
-//! 404 for one without `dayfly-complete: false` has mistaken a partial database for a complete one.
+//! 404 for one has mistaken a partial database for a complete one.
 
 use std::time::{Duration, Instant};
 
@@ -65,10 +65,9 @@ pub fn success(response: TestResponse) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether a response claims that the key does not exist. A 404 with `dayfly-complete:
-/// false` makes no such claim, because its replica is still bootstrapping.
+/// Returns whether a response claims that the key does not exist.
 pub fn is_denial(response: &TestResponse) -> bool {
-    response.status == 404 && response.header("dayfly-complete") != Some("false")
+    response.status == 404
 }
 
 /// Existing keys that a replica wrongly reported as missing.

@@ -36,8 +36,7 @@ pub enum FindingKind {
     Wrong,
     /// A read with `dayfly-after` did not reflect the writes that the token covers.
     UnseenOwnWrite,
-    /// A replica reported an existing key as missing, without the `dayfly-complete: false` header
-    /// that marks an unfinished bootstrap.
+    /// A replica reported an existing key as missing.
     Denied,
     /// The replicas did not converge.
     Disagreement,

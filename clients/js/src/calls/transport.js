@@ -202,7 +202,7 @@ export class Transport {
       outage: write ? options[OUTAGE] : undefined,
       storePercent: options[STORE_PERCENT],
       isUrgent: options[URGENT],
-      acceptIncomplete: options[ACCEPT_INCOMPLETE] ?? this.#options.acceptIncomplete,
+      acceptIncomplete: !write && (options[ACCEPT_INCOMPLETE] ?? this.#options.acceptIncomplete),
       mayGroup: !stream && !until && !poll && !request.headers && !request.isAlone,
       lane: laneOf(request, options),
       ticket,

@@ -1,7 +1,7 @@
 // The request and the response of a group.
 
 import { quote } from "../base/json.js";
-import { hostPreferences, ownPreferences } from "./preferences.js";
+import { ownPreferences, sharedPreferences } from "./preferences.js";
 
 /**
  * @typedef {import("../calls/cluster.js").Call} Call
@@ -25,7 +25,7 @@ export function sharedHeaders(/** @type {Call} */ { headers }) {
 export function toRequest(/** @type {Call[]} */ calls, /** @type {number} */ seconds) {
   const call = calls[calls.length - 1];
   const headers = new Map(call.headers).set("content-type", "application/json");
-  headers.set("prefer", hostPreferences(call, seconds));
+  headers.set("prefer", sharedPreferences(call, seconds));
   for (const name of CALL_HEADERS) headers.delete(name);
   const path = call.write ? "/v1/group/writes" : "/v1/group/reads";
   return { method: "POST", path, headers, body: `[${calls.map(encode).join()}]`, lane: call.lane };

@@ -83,6 +83,7 @@ export class Group {
       first.call.write === call.write &&
       first.call.confirm === call.confirm &&
       first.call.outage === call.outage &&
+      first.call.acceptIncomplete === call.acceptIncomplete &&
       // The session token of an urgent call may lack some writes.
       first.call.isUrgent === call.isUrgent &&
       // An old cluster rejects only the writes with a key, and the others would overtake them.

@@ -216,6 +216,11 @@ pub fn store_percent(headers: &Headers) -> Option<u8> {
     preference(headers, "store-percent")?.parse().ok().filter(|percent| *percent < 100)
 }
 
+/// Returns whether the client accepts the partial data of a bootstrapping replica.
+pub fn accepts_incomplete(headers: &Headers) -> bool {
+    preference(headers, "incomplete") == Some("accept")
+}
+
 /// Returns the preference `return` (RFC 7240, section 4.2).
 pub fn preferred_return(headers: &Headers) -> Option<ReturnPreference> {
     match &*preference(headers, "return")?.to_ascii_lowercase() {

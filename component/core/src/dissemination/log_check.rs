@@ -38,9 +38,9 @@ enum LogCheckStep {
     Requested,
     /// The log is being replayed. Holds the dots read so far.
     Reading(DotSummary),
-    /// Waiting for a snapshot newer than `snapshot`, and for the backoff to end at `until`.
+    /// Waiting for a snapshot newer than `snapshot`, if any, and for the backoff to end at `until`.
     Waiting {
-        snapshot: u64,
+        snapshot: Option<u64>,
         until: Timestamp,
     },
 }
@@ -102,7 +102,7 @@ impl LogCheck {
     pub fn due(&self, snapshot: u64) -> Option<Timestamp> {
         match self.step {
             LogCheckStep::Requested => Some(Timestamp(0)),
-            LogCheckStep::Waiting { snapshot: before, until } => (snapshot != before).then_some(until),
+            LogCheckStep::Waiting { snapshot: before, until } => (Some(snapshot) != before).then_some(until),
             LogCheckStep::Done | LogCheckStep::Reading(_) => None,
         }
     }
@@ -131,6 +131,17 @@ impl LogCheck {
 
     /// Finishes a replay, and returns whether a snapshot is needed.
     pub fn end_replay(&mut self, store: &Store, snapshot: u64, now: Timestamp) -> bool {
+        self.end_round(store, Some(snapshot), now)
+    }
+
+    /// Postpones a replay that has ended with a lost connection, in case it was the cause.
+    pub fn fail_replay(&mut self, store: &Store, now: Timestamp) {
+        self.end_round(store, None, now);
+    }
+
+    /// Returns whether dots are still missing. The next replay then waits for the backoff, and for
+    /// a snapshot newer than `snapshot`.
+    fn end_round(&mut self, store: &Store, snapshot: Option<u64>, now: Timestamp) -> bool {
         let LogCheckStep::Reading(read) = &self.step else { return false };
         self.missing.subtract(read, store);
         if self.missing.is_empty() {

@@ -15,7 +15,8 @@
 //! Replicas may be too short-lived to observe all log growth since the last snapshot, so they
 //! gossip a running estimate. When a snapshot is due, any replica requests it from the combiner.
 //! The request stays in the queue until the snapshot is confirmed, so another replica takes over if
-//! the combiner dies.
+//! the combiner dies or cannot read the log. A combiner without a log would ignore the request, so
+//! beside such a peer a replica writes the snapshot itself.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +50,8 @@ const REQUEST_JITTER_MS: u64 = 1_000;
 const REQUEST_RETRY_MS: u64 = 10_000;
 /// The delay before a snapshot continues after a piece failed to publish.
 const RETRY_MS: u64 = 1_000;
+/// The longest time for which a replica that could not replay the log begins no snapshot.
+const DECLINE_MAX_MS: u64 = 60_000;
 
 /// This replica's estimate of the broker log's growth, and the snapshot that it is writing.
 #[derive(Debug)]
@@ -57,6 +60,8 @@ pub struct BrokerLog {
     bound_bytes: u64,
     /// Whether a peer's frames show that it uses a broker log.
     is_used_by_peers: bool,
+    /// Whether, since this replica's last snapshot, a peer's frames have shown that it has no log.
+    has_peer_without_log: bool,
     mark: LogGrowth,
     /// The memory of this replica's store, or `None` until it has the whole database.
     state_bytes: Option<u64>,
@@ -65,6 +70,10 @@ pub struct BrokerLog {
     request_at: Option<Timestamp>,
     has_requested: bool,
     writing: Option<SnapshotProgress>,
+    /// How many replays in a row have ended with a lost connection.
+    failed_replays: u32,
+    /// Until when no snapshot begins, after such a replay.
+    declines_until: Timestamp,
     /// How many snapshots this replica has written.
     pub written: u64,
 }
@@ -72,8 +81,8 @@ pub struct BrokerLog {
 /// The progress of a snapshot that this replica is writing.
 #[derive(Debug)]
 struct SnapshotProgress {
-    /// The number of the received message that requested the snapshot, or `None` if a freeze has
-    /// returned that message to the broker.
+    /// The number of the received message that requested the snapshot, or `None` if there was no
+    /// request, or a freeze has returned it to the broker.
     message: Option<u64>,
     began: Timestamp,
     /// Whether the log has been replayed since the snapshot was requested, so that the local state
@@ -97,12 +106,15 @@ impl BrokerLog {
         Self {
             bound_bytes,
             is_used_by_peers: false,
+            has_peer_without_log: false,
             mark: LogGrowth::default(),
             state_bytes: None,
             replayed_bytes: 0,
             request_at: None,
             has_requested: false,
             writing: None,
+            failed_replays: 0,
+            declines_until: Timestamp(0),
             written: 0,
         }
     }
@@ -133,6 +145,21 @@ impl BrokerLog {
             self.writing.take_if(|writing| writing.message.is_none() && mark.snapshot > self.mark.snapshot);
             self.mark = self.mark.max(mark);
         }
+    }
+
+    /// Records that a peer with the whole database runs without a log, as in a cluster that is
+    /// gaining one. The log then lacks the earlier writes until its first snapshot.
+    pub fn note_peer_without_log(&mut self, now: Timestamp) {
+        self.has_peer_without_log = true;
+        if self.bound_bytes > 0 && self.mark.snapshot == 0 {
+            self.make_due();
+            self.hasten_request(now);
+        }
+    }
+
+    /// Returns whether the combiner may be a replica that ignores snapshot requests.
+    pub fn may_be_ignored(&self) -> bool {
+        self.has_peer_without_log
     }
 
     /// Accounts for a broadcast message of `bytes` that was appended to the log.
@@ -213,14 +240,14 @@ impl BrokerLog {
         }
     }
 
-    /// Starts a snapshot if one is due. `message` is the number of the received request.
-    pub fn begin(&mut self, message: u64, now: Timestamp) {
+    /// Starts a snapshot if one is due. `message` is the number of the received request, if any.
+    pub fn begin(&mut self, message: Option<u64>, now: Timestamp) {
         if let Some(writing) = &mut self.writing {
-            writing.message.get_or_insert(message);
-        } else if self.is_due() {
+            writing.message = writing.message.or(message);
+        } else if self.is_due() && self.declines_until <= now {
             self.replayed_bytes = 0;
             self.writing = Some(SnapshotProgress {
-                message: Some(message),
+                message,
                 began: now,
                 has_read: false,
                 covered_bytes: self.mark.bytes,
@@ -240,8 +267,20 @@ impl BrokerLog {
     /// Records that the log has been replayed to its end. The host makes later readers start
     /// there, so pieces that were sent before are sent again.
     pub fn end_replay(&mut self) {
+        self.failed_replays = 0;
         if let Some(writing) = &mut self.writing {
             (writing.has_read, writing.rest, writing.unsettled) = (true, DotRanges::all(), BTreeMap::new());
+        }
+    }
+
+    /// Abandons a snapshot whose replay has ended with a lost connection. A host drops its
+    /// connection if the broker rejects the read, so the next attempt must not follow at once.
+    pub fn fail_replay(&mut self, now: Timestamp) {
+        if self.writing.take_if(|writing| !writing.has_read).is_some() {
+            // The broker redelivers the request, which a single failure is no reason to decline.
+            let pause_ms = RETRY_MS.saturating_mul(2_u64.saturating_pow(self.failed_replays) - 1);
+            self.declines_until = now.plus_ms(pause_ms.min(DECLINE_MAX_MS));
+            self.failed_replays += 1;
         }
     }
 
@@ -314,7 +353,7 @@ impl BrokerLog {
         // Make the snapshot id exceed all earlier ones, even if clocks differ.
         self.mark = LogGrowth { snapshot: writing.began.0.max(self.mark.snapshot + 1), bytes };
         self.writing = None;
-        (self.request_at, self.has_requested) = (None, false);
+        (self.request_at, self.has_requested, self.has_peer_without_log) = (None, false, false);
         self.written += 1;
         true
     }
@@ -390,7 +429,7 @@ mod tests {
     fn large_snapshot_does_not_make_next_due_immediately() {
         let mut log = BrokerLog::new(BOUND);
         log.grow(DUE + 1);
-        log.begin(1, Timestamp(5));
+        log.begin(Some(1), Timestamp(5));
         log.end_replay();
         let piece = log.next_piece(&state(), usize::MAX, Timestamp(5)).expect("there is room");
         log.sent(FrameId(1), BOUND as usize, piece.covers);
@@ -410,7 +449,7 @@ mod tests {
         log.grow(1 << 40);
         log.merge(LogGrowth { snapshot: 1, bytes: u64::MAX });
         assert_eq!((log.mark(), log.due()), (LogGrowth::default(), None));
-        log.begin(1, Timestamp(0));
+        log.begin(Some(1), Timestamp(0));
         assert_eq!(log.first_message(), None);
     }
 
@@ -419,7 +458,7 @@ mod tests {
         let store = state();
         let mut log = BrokerLog::new(BOUND);
         log.grow(DUE + 1);
-        log.begin(3, Timestamp(1_000));
+        log.begin(Some(3), Timestamp(1_000));
         log.grow(50);
         const PIECE_BYTES: usize = 100;
         assert_eq!(log.first_message(), Some(3));
@@ -477,7 +516,7 @@ mod tests {
     fn paused_snapshot_continues_unless_a_peer_has_written_one() {
         let (store, mut log) = (state(), BrokerLog::new(BOUND));
         log.grow(DUE + 1);
-        log.begin(1, Timestamp(0));
+        log.begin(Some(1), Timestamp(0));
         log.end_replay();
         let first = log.next_piece(&store, 4_096, Timestamp(0)).expect("there is room").covers;
         log.pause();
@@ -493,7 +532,7 @@ mod tests {
     fn a_broker_without_a_log_ends_the_snapshot() {
         let mut log = BrokerLog::new(BOUND);
         log.grow(DUE + 1);
-        log.begin(1, Timestamp(0));
+        log.begin(Some(1), Timestamp(0));
         log.end_replay();
         let piece = log.next_piece(&state(), 4_096, Timestamp(0)).expect("there is room");
         log.sent(FrameId(1), 100, piece.covers);

@@ -115,6 +115,7 @@ impl Replica {
         call.context = shared.context.clone();
         call.scope = shared.scope.clone();
         call.broker = shared.broker;
+        call.accepts_incomplete = shared.accepts_incomplete;
         call.response_max_bytes = shared.response_max_bytes.map(|max| max.saturating_sub(used_bytes));
         match self.handle_call(call, turn) {
             Err(RequestError::Pending(_)) => Err(RequestError::NotGrouped),

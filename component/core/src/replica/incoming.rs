@@ -8,7 +8,7 @@ use super::repair::{clock_echo, compare};
 use crate::effect::Route;
 use crate::structures::codec::CodecError;
 use crate::time::Turn;
-use crate::wire::frame::{Combined, Frame, FrameBody, FrameDecodeError, HEADER_MAX_BYTES, OverlayDelta};
+use crate::wire::frame::{Combined, Frame, FrameBody, FrameDecodeError, HEADER_MAX_BYTES, LogGrowth, OverlayDelta};
 use crate::wire::writes::EncodedWrites;
 
 impl Replica {
@@ -41,6 +41,9 @@ impl Replica {
     pub(super) fn handle_frame(&mut self, frame: Frame, writes: EncodedWrites<'_>, bytes: usize, turn: &mut Turn<'_>) {
         let Frame { era: _, sender, complete, root, log, body } = frame;
         self.node.log.merge(log);
+        if complete && log == LogGrowth::default() && sender.name != self.node.name {
+            self.node.log.note_peer_without_log(turn.now);
+        }
         let from = FrameSender { record: &sender, complete, root, bytes };
         if matches!(body, FrameBody::Share(_) | FrameBody::Combined(_)) {
             self.fresh_reads.note_combining(turn.now);
@@ -71,7 +74,7 @@ impl Replica {
             }
             FrameBody::Probe(number) => self.handle_probe(from, number, turn),
             FrameBody::Handover(handover) => self.node.take_handover(handover, turn.now),
-            FrameBody::SnapshotDue => self.node.log.begin(self.calls.messages, turn.now),
+            FrameBody::SnapshotDue => self.node.log.begin(Some(self.calls.messages), turn.now),
         }
     }
 

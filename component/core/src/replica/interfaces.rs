@@ -26,6 +26,8 @@ impl Replica {
     pub fn reconnected(&mut self) {
         self.calls.has_reconnected = true;
         self.node.inbox_check.invalidate();
+        self.node.log.fail_replay(self.calls.last_at);
+        self.log_check.fail_replay(&self.node.store, self.calls.last_at);
     }
 
     /// Returns the former and the new id of each frame in the latest resend.

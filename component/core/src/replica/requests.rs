@@ -54,6 +54,9 @@ impl Replica {
         if self.sealing.is_locked_out(&self.node, turn.now) && call.kind != CallKind::Status {
             return Err(RequestError::WrongKey);
         }
+        if !self.node.can_serve() && call.kind.uses_data() && !call.accepts_incomplete {
+            return Err(RequestError::Bootstrapping);
+        }
         if call.has_token() && !tokens::has_all_of(&mut self.node, call.required_writes(), turn.now) {
             self.watches.note_unmet(&call);
             return Err(RequestError::NotYet);

@@ -162,7 +162,12 @@ impl Replica {
     }
 
     fn request_snapshot_if_due(&mut self, turn: &mut Turn<'_>) {
-        if self.node.log.poll_request(turn) {
+        if !self.node.log.poll_request(turn) {
+            return;
+        }
+        if self.node.log.may_be_ignored() {
+            self.node.log.begin(None, turn.now);
+        } else {
             self.node.send(Route::Combiner, FrameBody::SnapshotDue, None, turn);
         }
     }

@@ -6,7 +6,7 @@ use crate::{Hints, Refusal};
 
 /// Error advice that refers to the Spin application's variables.
 pub const HINTS: Hints = Hints {
-    other_settings: "set the variables `retention`, `inbox_mib` and `log_mib` to the values that \
+    other_settings: "set the variables `retention`, `inbox_mib` and `broker_log_mib` to the values that \
                      the cluster's other replicas use",
     credentials: "check the user and password in the variable `broker`",
     vhost: "check the path of the URL in the variable `broker`",

@@ -70,6 +70,18 @@ impl WaitOptions {
         self.stream && path != "/v1/status"
     }
 
+    /// Returns whether the request waits for a better response than this one. Without a timeout of
+    /// its own, it waits only for the replica's bootstrap.
+    pub fn awaits_better(&self, status: u16, headers: &[(String, String)], body: &[u8]) -> bool {
+        let is_bootstrapping = || status == 503 && headers.iter().any(|(name, _)| name == "dayfly-complete");
+        !self.is_fresh && (self.timeout.is_some() || is_bootstrapping()) && is_not_yet(status, body)
+    }
+
+    /// Returns how long the request may wait, given the setting `fill-ms`.
+    pub fn limit(&self, bootstrap_wait: Duration) -> Duration {
+        self.timeout.unwrap_or(bootstrap_wait.min(self.valid_for.unwrap_or(Duration::MAX)))
+    }
+
     /// Caps the wait at the access token's expiry, if any, so that a client receives no data after
     /// its token has expired. Times are Unix milliseconds.
     pub fn until(self, expiry_ms: Option<u64>, now_ms: impl FnOnce() -> u64) -> Self {

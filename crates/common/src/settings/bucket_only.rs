@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::durability::IN_MEMORY;
 use super::{NATIVE, SPIN, Setting, SettingError, SettingOrigin, SettingValues, StoreSettings, table};
 
 /// The settings that have no meaning in such a cluster, each group with the reason.
@@ -43,10 +44,13 @@ impl BucketOnlySettings {
                 false => Ok(None),
             };
         };
-        // Manifests and templates pass the defaults as values.
+        // Manifests and templates pass the defaults as values, or turn a feature off.
         let is_changed = |setting: &&&Setting| {
             let (kind, default) = setting.on(values.host);
-            values.get(setting).is_some_and(|(value, _)| kind.read(default.text()).ok().as_ref() != Some(value))
+            let has_no_effect = |value| {
+                [default.text(), "false", IN_MEMORY].iter().any(|text| kind.read(text).ok().as_ref() == Some(value))
+            };
+            values.get(setting).is_some_and(|(value, _)| !has_no_effect(value))
         };
         for (settings, reason) in MEANINGLESS {
             if let Some(setting) = settings.iter().find(is_changed) {

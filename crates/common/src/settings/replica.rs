@@ -3,13 +3,7 @@
 
 use dayfly_amqp::{QueueType, split_urls};
 
-use super::{BucketOnlySettings, EMBEDDED, NATIVE, SettingError, SettingValues, table};
-
-/// The minimum default size of the broker log.
-const LOG_MIB_MIN: u64 = 512;
-/// The default size of the broker's message log, as a multiple of the database size limit (see
-/// `wit/lifecycle.wit`).
-const LOG_STORES: u64 = 8;
+use super::{BucketOnlySettings, Durability, SettingError, SettingValues, table};
 
 /// The settings common to replicas on all hosts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +20,7 @@ pub struct ReplicaSettings {
     pub store_bytes: u64,
     pub idempotency_ms: u64,
     pub idempotency_bytes: Option<u64>,
-    pub log_bytes: u64,
+    pub durability: Durability,
     pub inbox_bytes: u64,
     pub queue_type: QueueType,
     pub strict_confirm: bool,
@@ -56,7 +50,7 @@ impl ReplicaSettings {
             store_bytes: values.number(&table::STORE_MIB) << 20,
             idempotency_ms: 1_000 * values.number(&table::IDEMPOTENCY_SECONDS),
             idempotency_bytes: values.number_given(&table::IDEMPOTENCY_MIB).map(|mib| mib << 20),
-            log_bytes: log_mib(values) << 20,
+            durability: Durability::new(values)?,
             inbox_bytes: values.number(&table::INBOX_MIB) << 20,
             queue_type: queue_type(values),
             strict_confirm: values.switch(&table::STRICT_CONFIRM),
@@ -71,18 +65,4 @@ pub fn queue_type(values: &SettingValues) -> QueueType {
     let has_several_nodes = values.text_given(&table::BROKER).is_some_and(|urls| split_urls(urls).len() > 1);
     let default = if has_several_nodes { QueueType::Quorum } else { QueueType::Classic };
     values.text_given(&table::QUEUE_TYPE).and_then(QueueType::of_word).unwrap_or(default)
-}
-
-/// Returns the size of the broker log in MiB, or 0 if the log is disabled.
-pub fn log_mib(values: &SettingValues) -> u64 {
-    let is_on = values.switch(&table::LOG);
-    // The `dayfly` binary merges several sources of settings, so an explicit `--broker-log=false`
-    // must disable the broker's message log even if the settings file enables it by setting a size.
-    // So does the embedded host. Lambda and Spin have only one source of settings.
-    let is_turned_off = [NATIVE, EMBEDDED].contains(&values.host) && !is_on && values.is_given(&table::LOG);
-    match values.number_given(&table::LOG_MIB) {
-        Some(mib @ 1..) if !is_turned_off => mib,
-        _ if is_on => (LOG_STORES * values.number(&table::STORE_MIB)).max(LOG_MIB_MIN),
-        _ => 0,
-    }
 }

@@ -54,7 +54,7 @@ settings! {
             BrokerUrl, Described("required; `up` can use an in-process broker");
             on LAMBDA: BrokerUrl, Described("required");
             on SPIN: BrokerUrl, Described("required");
-            on EMBEDDED: BrokerUrl, Described("none, for a database without peers");
+            on EMBEDDED: BrokerUrl, Described("required, unless `data` is set");
             "The RabbitMQ URL: amqp://USER:PASSWORD@HOST:PORT/VHOST, or amqps:// for TLS. \
              Percent-encode special characters. For a broker with several nodes, give one URL for \
              each, separated by commas. Prefer the environment variable or the settings file, since \
@@ -99,7 +99,7 @@ settings! {
             Names(32), Is("local");
             "The regions among which the replicas are divided";
         CONFIRM: "confirm", "WHEN" [up node lambda spin embedded]
-            Choice(&["broker", "local", "stored"]), Is("broker");
+            Choice(&["broker", "local", "stored"]), Described("broker; stored with `data` and no broker log");
             on SPIN: Choice(&["broker", "local", "stored", "both", "store"]), Is("stored");
             "When a write is acknowledged to the client: `local` once the replica has applied it, \
              `broker` once the broker has confirmed it, `stored` once it is also saved in `data` \
@@ -136,6 +136,10 @@ settings! {
             on SPIN: List, Described("any");
             "Additional Host header values to accept, for example behind a proxy. When running \
              Spin on your own machine, set this to `localhost` to prevent DNS rebinding";
+        FILL_MS: "fill-ms", "MS" [up node lambda spin embedded]
+            Number(0, 60_000), Is("5000");
+            "How long a request waits for a new replica to load the database. After this time, \
+             it gets 503 not_yet";
         CONNECTIONS: "connections", "N" [up node]
             Number(1, 65_536), Is("1024");
             "The maximum number of open connections. Additional connections wait";
@@ -277,27 +281,30 @@ settings! {
              replica is a member. This allows a rollback to a version without folding, but the \
              state grows with each writer";
         LOG: "log" renamed "broker-log", "true|false" [up node doctor lambda spin embedded]
-            Switch, Is("false");
+            Switch, Described("true with RabbitMQ");
             "Keep a log of all writes on the broker, from which the database is restored if all \
-             replicas stop. Use the same value in the whole cluster";
+             replicas stop. A broker without streams, such as Amazon MQ, needs a bucket in `data` \
+             instead. Use the same value in the whole cluster";
         LOG_MIB: "log-mib" renamed "broker-log-mib", "MIB" [up node doctor lambda spin embedded]
             Number(16, 1_048_576), Described("eight times `store-mib`, at least 512");
             on SPIN: Number(0, 1_048_576), Described("eight times `store-mib`, at least 512");
-            "The size of the broker log. Setting it also enables the log. Choose at least eight \
-             times `store-mib`, since a full snapshot of the store is added to the log before \
+            "The size of the broker log, which is fixed when the log is created. Choose at least \
+             eight times `store-mib`, since a full snapshot of the store is added to the log before \
              new writes fill more than a quarter of it. On Spin, 0 counts as unset";
         DATA: "data", "DIRECTORY|URL" [up node doctor lambda embedded]
-            Path, Described("none: data is only in memory, and in the broker log if there is one");
-            "The directory or bucket where state is saved, and loaded from at startup. A \
-             directory belongs to one process. `dayfly up` uses a subdirectory per replica, and \
-             new replicas adopt the subdirectories of stopped ones. Unreadable files are logged \
-             and kept. A bucket is shared by all replicas: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX \
-             or az://CONTAINER/PREFIX. Lambda supports only S3. \
-             An embedded replica supports only a directory, in a format of its own";
+            Path, Described("none with a broker or --ephemeral, otherwise ./dayfly-data");
+            on LAMBDA: Path, Described("none");
+            on EMBEDDED: Path, Described("required without a broker");
+            "The directory or bucket where state is saved, and loaded from at startup, or \
+             `:memory:` for none. A directory belongs to one process. `dayfly up` uses a \
+             subdirectory per replica, and new replicas adopt the subdirectories of stopped ones. \
+             A bucket is shared by all replicas: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or \
+             az://CONTAINER/PREFIX. Lambda supports only S3. An embedded replica supports only a \
+             directory, in a format of its own";
         SAVE_SECONDS: "save-seconds", "SECONDS" [up node lambda embedded]
             Seconds(0.0, 86_400.0), Is("10");
-            "How often an awake replica saves to `data`. With 0 it saves only before a freeze or \
-             shutdown";
+            "How often an awake replica saves the writes that `confirm` has not saved to `data` \
+             already. With 0 it saves them only before a freeze or shutdown";
         KEEP: "keep" renamed "freeze-on-exit", "true|false" [node embedded]
             Switch, Is("false");
             "Remain a cluster member after shutdown. Within the `retention` period, the replica \
@@ -371,12 +378,6 @@ settings! {
     }
 
     "Lambda and Spin" {
-        FILL_MS: "fill-ms", "MS" [lambda spin embedded]
-            Number(0, 60_000), Is("1000");
-            on LAMBDA: Number(0, 60_000), Is("2000");
-            on EMBEDDED: Number(0, 60_000), Is("5000");
-            "How long a request waits for a new replica to load the database. After this time, \
-             the request is served from partial data, with the header `dayfly-complete: false`";
         FILL_SECONDS: "fill-seconds", "SECONDS" [lambda spin embedded]
             Number(0, 60), Described("none");
             "Overrides `fill-ms` with a value in seconds";

@@ -96,6 +96,11 @@ impl SettingValues {
         self
     }
 
+    /// Supplies a default that depends on other settings, unless the setting has a value.
+    pub fn set_default(&mut self, setting: &Setting, text: &str) {
+        self.values.entry(setting.key).or_insert((SettingValue::Text(text.to_owned()), SettingOrigin::Default));
+    }
+
     /// Returns whether the user set this setting explicitly.
     pub fn is_given(&self, setting: &Setting) -> bool {
         self.get(setting).is_some_and(|(_, origin)| *origin != SettingOrigin::Default)
@@ -175,7 +180,7 @@ impl SettingValues {
         self.text_given(setting).ok_or_else(missing)
     }
 
-    /// Returns how long a request on Lambda or Spin waits for the bootstrap, in milliseconds.
+    /// Returns how long a request waits for the bootstrap, in milliseconds.
     pub fn bootstrap_wait_ms(&self) -> u64 {
         self.number_given(&table::FILL_SECONDS).map_or(self.number(&table::FILL_MS), |seconds| 1_000 * seconds)
     }

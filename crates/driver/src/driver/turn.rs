@@ -182,9 +182,17 @@ impl<H: Host> Driver<H> {
 
     /// Notifies the component of a reconnection. Runs before any message from the new connection is
     /// delivered, and before failed frames are reported, so that they are resent at once.
-    fn report_reconnection(&mut self, _: Now) -> StepOutcome<H> {
+    fn report_reconnection(&mut self, now: Now) -> StepOutcome<H> {
         self.has_lost_link |= self.frames.has_stale();
-        if self.is_linked() && std::mem::take(&mut self.has_lost_link) { Once(Task::Reconnected) } else { Next }
+        if !(self.is_linked() && std::mem::take(&mut self.has_lost_link)) {
+            return Next;
+        }
+        if std::mem::take(&mut self.wants_log) {
+            // The read may have ended the last connection. The tick shows whether it is still needed.
+            self.log.stop();
+            self.next_tick = Some(now.wall);
+        }
+        Once(Task::Reconnected)
     }
 
     fn report_lost_log(&mut self, _: Now) -> StepOutcome<H> {

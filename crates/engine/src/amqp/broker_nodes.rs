@@ -1,14 +1,15 @@
-//! Checks that a broker's addresses all reach the same queues, for `dayfly doctor`. The nodes'
-//! `cluster_name` cannot show that, since it differs between nodes unless it is configured.
+//! Checks each of a broker's addresses, for `dayfly doctor`. All must reach the same queues, which
+//! the nodes' `cluster_name` cannot show, since it differs between nodes unless it is configured.
 
 use std::time::Duration;
 
-use dayfly_amqp::{Argument, split_urls};
+use dayfly_amqp::{Argument, LogSeek, split_urls};
 use lapin::Connection;
 
 use super::AmqpConfig;
 use super::doctor::{close, inspect_queue, remove_queue, with_channel, with_timeout};
 use super::endpoint::Endpoint;
+use super::log_reader::consume;
 use super::topology::{declare, table};
 use crate::broker::BrokerError;
 
@@ -24,6 +25,41 @@ pub struct BrokerNode {
     pub address: String,
     /// Whether it has the queues of the first node that responded, or why that is unknown.
     pub shares_queues: Result<bool, BrokerError>,
+}
+
+/// Whether the broker log can be read at one of the addresses in [`AmqpConfig::url`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogAccess {
+    /// The node's `host:port`.
+    pub address: String,
+    /// The reason if the log cannot be read there.
+    pub error: Option<BrokerError>,
+}
+
+/// Starts to read the broker log at each address that responds and has one.
+///
+/// # Errors
+/// Fails if the configuration is invalid.
+pub async fn inspect_log(config: &AmqpConfig) -> Result<Vec<LogAccess>, BrokerError> {
+    let mut results = Vec::new();
+    for url in split_urls(&config.url).into_iter().filter(|_| config.log_bytes > 0) {
+        let endpoint = Endpoint::new(&AmqpConfig { url: url.to_owned(), ..config.clone() })?;
+        let Ok(connection) = endpoint.connect().await else { continue };
+        let outcome = with_timeout(&endpoint, try_reading(&connection, &endpoint.names().log)).await;
+        close(connection).await;
+        if outcome != Ok(false) {
+            results.push(LogAccess { address: endpoint.nodes[0].address.clone(), error: outcome.err() });
+        }
+    }
+    Ok(results)
+}
+
+/// Starts and ends a consumer of the log. Returns whether there is a log.
+async fn try_reading(connection: &Connection, log: &str) -> Result<bool, BrokerError> {
+    if !inspect_queue(connection, log).await?.exists {
+        return Ok(false);
+    }
+    with_channel(connection, async |channel| consume(channel, log, LogSeek::Next).await.map(|_| true)).await?
 }
 
 /// Declares a temporary queue at one address, and looks for it at the others. Returns nothing if

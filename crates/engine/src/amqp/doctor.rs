@@ -19,6 +19,7 @@ use super::endpoint::Endpoint;
 use super::error::{BrokerContext, describe, existing_number, is_node_down, is_type_mismatch};
 use super::greeting;
 use super::pool::{BlockedMonitor, until_blocked};
+use super::rehearsal::rehearse;
 use super::topology::{bind, declare, declare_passive, table, try_declare};
 use crate::broker::BrokerError;
 
@@ -85,6 +86,22 @@ pub struct Permission {
     pub refused: Option<String>,
 }
 
+impl Permission {
+    /// The description of the operation that a broker without streams rejects.
+    pub const STREAM: &str = "declare a stream for the broker log";
+    /// The description of all requests of a starting replica.
+    pub const REPLICA: &str = "connect a replica";
+
+    fn new(what: &'static str, outcome: Result<(), BrokerError>) -> Self {
+        let refused = match outcome {
+            Ok(()) => None,
+            Err(BrokerError::Refused(reason) | BrokerError::Unreachable(reason)) => Some(reason),
+            Err(error @ BrokerError::TakenOver) => Some(error.to_string()),
+        };
+        Self { what, refused }
+    }
+}
+
 /// The result of [`purge`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Purged {
@@ -149,10 +166,11 @@ pub async fn inspect_with_inboxes(
         Ok((found, permissions, limits))
     };
     let mut alarm = BlockedMonitor::of(&connection);
-    let (found, permissions, limits) = tokio::select! {
+    let (found, mut permissions, limits) = tokio::select! {
         outcome = with_timeout(&endpoint, check) => outcome?,
         reason = until_blocked(|| alarm.reason(&connection)) => return Err(Refusal::blocked(&reason).into()),
     };
+    permissions.push(run_replica(config, &permissions).await?);
     let negotiated = connection.configuration();
     let inspection = Inspection {
         product: greeting.product,
@@ -330,7 +348,7 @@ fn or_absent<T>(result: Result<T, lapin::Error>, name: &str) -> Result<Option<T>
 }
 
 /// Expiry of temporary queues, in case deleting them fails.
-const TEMPORARY_MS: u64 = 60_000;
+pub(super) const TEMPORARY_MS: u64 = 60_000;
 
 /// Tries each broker operation that replicas need, using a temporary queue and exchange.
 async fn permissions(connection: &Connection, names: &Names, logs: bool) -> Result<Vec<Permission>, BrokerError> {
@@ -338,14 +356,7 @@ async fn permissions(connection: &Connection, names: &Names, logs: bool) -> Resu
         getrandom::u64().map_err(|error| BrokerError::Refused(format!("cannot generate a random number: {error}")))?;
     let name = names.doctor(random);
     let mut tried = Vec::new();
-    let mut note = |what, outcome: Result<(), BrokerError>| {
-        let refused = match outcome {
-            Ok(()) => None,
-            Err(BrokerError::Refused(reason) | BrokerError::Unreachable(reason)) => Some(reason),
-            Err(BrokerError::TakenOver) => unreachable!("the permission check has no inbox to take over"),
-        };
-        tried.push(Permission { what, refused });
-    };
+    let mut note = |what, outcome| tried.push(Permission::new(what, outcome));
     let expires = [("x-expires", Argument::Number(TEMPORARY_MS))];
     let declared =
         with_channel(connection, async |channel: &Channel| declare(channel, &name, table(&expires)).await.map(drop));
@@ -356,13 +367,13 @@ async fn permissions(connection: &Connection, names: &Names, logs: bool) -> Resu
     note("broadcast with publisher confirms, and consume", consumed.await?);
     let sent = with_channel(connection, async |channel: &Channel| publish(channel, "", &name).await);
     note("publish to a queue", sent.await?);
-    let stream = format!("{name}.stream");
+    let stream = format!("{name}.log");
     if logs {
         let options = [("x-queue-type", Argument::Word("stream")), ("x-max-age", Argument::Word("1m"))];
         let declared = with_channel(connection, async |channel: &Channel| {
             declare(channel, &stream, table(&options)).await.map(drop)
         });
-        note("declare a stream for the broker log", declared.await?);
+        note(Permission::STREAM, declared.await?);
     }
     // The test stream exists only if `logs` is set. Deleting it regardless is safe, because
     // deleting a missing queue succeeds.
@@ -378,6 +389,15 @@ async fn permissions(connection: &Connection, names: &Names, logs: bool) -> Resu
     note("delete an exchange", deleted.broker_context(|| format!("deleting {name}")));
     tried.dedup();
     Ok(tried)
+}
+
+/// Rehearses the start of a replica, without a log if `tried` shows that there cannot be one.
+async fn run_replica(config: &AmqpConfig, tried: &[Permission]) -> Result<Permission, BrokerError> {
+    let random =
+        getrandom::u32().map_err(|error| BrokerError::Refused(format!("cannot generate a random number: {error}")))?;
+    let has_streams = tried.iter().any(|it| it.what == Permission::STREAM && it.refused.is_none());
+    let config = AmqpConfig { log_bytes: if has_streams { config.log_bytes } else { 0 }, ..config.clone() };
+    Ok(Permission::new(Permission::REPLICA, rehearse(&config, random).await))
 }
 
 /// Number of messages published to overfill a quorum queue, which enforces its limit a few messages

@@ -48,6 +48,20 @@ pub(super) fn request_error(error: &Error, operation: &str) -> BrokerError {
     }
 }
 
+/// Like [`request_error`], but any rejection by the broker is [`BrokerError::Refused`], since the
+/// same connection would get it again.
+pub(super) fn log_read_error(error: &Error, operation: &str) -> BrokerError {
+    match broker_reply(error) {
+        Some((code, text)) => BrokerError::Refused(HINTS.of_request(operation, code, text).reason().to_owned()),
+        None => request_error(error, operation),
+    }
+}
+
+/// Returns whether a stream could not be declared because the broker has no streams.
+pub(super) fn lacks_streams(error: &Error) -> bool {
+    broker_reply(error).is_some_and(|(code, text)| dayfly_amqp::lacks_streams(code, text))
+}
+
 /// Returns whether a declaration failed only because the queue exists with a different type.
 pub(super) fn is_type_mismatch(error: &Error) -> bool {
     broker_reply(error).is_some_and(|(code, text)| dayfly_amqp::is_of_other_type(code, text))

@@ -446,7 +446,7 @@ fn send_without_waiting<T>(request: impl Future<Output = T>) {
 impl Link for AmqpLink {
     fn publish(&mut self, frames: Vec<Frame>) {
         let Some(channels) = &self.channels else { return };
-        let logged = self.shared.config.log_bytes > 0;
+        let logged = self.shared.has_log();
         for frame in frames {
             self.outcomes.publish(&channels.publisher.channel, &self.shared.names, logged, frame);
         }

@@ -13,7 +13,7 @@ use lapin::types::AMQPValue;
 use lapin::{BasicProperties, Channel, Confirmation, Consumer};
 use tokio::time::timeout;
 
-use super::error::{BrokerContext, request_error};
+use super::error::{BrokerContext, log_read_error, request_error};
 use super::pool::ConnectionHandle;
 use super::topology::{self, declare_shared, table};
 use super::{AmqpContext, PublishChannel};
@@ -87,11 +87,12 @@ pub(super) async fn open(
     Ok(AmqpLogReader { shared: Arc::clone(shared), pass, open })
 }
 
-async fn consume(channel: &Channel, log: &str, seek: LogSeek) -> Result<Consumer, BrokerError> {
+pub(super) async fn consume(channel: &Channel, log: &str, seek: LogSeek) -> Result<Consumer, BrokerError> {
     let operation = || format!("reading {log}");
     topology::prefetch(channel, LOG_PREFETCH).await.broker_context(operation)?;
     let (options, arguments) = (BasicConsumeOptions::default(), table(&seek.arguments()));
-    channel.basic_consume(log.into(), "".into(), options, arguments).await.broker_context(operation)
+    let consumer = channel.basic_consume(log.into(), "".into(), options, arguments).await;
+    consumer.map_err(|error| log_read_error(&error, &operation()))
 }
 
 fn message_of(Delivery { properties, data, .. }: &Delivery) -> LogMessage<'_> {

@@ -6,9 +6,9 @@ use lapin::types::{AMQPValue, FieldTable};
 use lapin::{Channel, ExchangeKind};
 
 use super::AmqpContext;
-use super::error::{BrokerContext, is_queue_missing, is_type_mismatch};
+use super::error::{BrokerContext, is_queue_missing, is_type_mismatch, lacks_streams};
 use super::pool::ConnectionHandle;
-use crate::broker::BrokerError;
+use crate::broker::{BrokerError, LogCreation};
 
 /// Converts queue arguments to a lapin field table.
 pub(super) fn table(arguments: &[(&'static str, Argument)]) -> FieldTable {
@@ -32,17 +32,37 @@ pub(super) async fn declare_shared(
     channel: &mut Channel,
     shared: &AmqpContext,
 ) -> Result<(), BrokerError> {
-    let AmqpContext { names, config, .. } = shared;
+    let names = &shared.names;
     let durable = ExchangeDeclareOptions { durable: true, ..ExchangeDeclareOptions::default() };
     let everyone = names.everyone.as_str();
     channel
         .exchange_declare(everyone.into(), ExchangeKind::Fanout, durable, FieldTable::default())
         .await
         .broker_context(|| format!("declaring the exchange {everyone}"))?;
-    for queue in Queue::shared(names, &config.bounds()) {
+    for queue in Queue::shared(names, &shared.bounds()) {
         declare_and_bind(connection, channel, &queue, shared).await?;
     }
     Ok(())
+}
+
+/// Declares the broker log unless it exists. It is bound with the other shared queues.
+pub(super) async fn create_log(
+    connection: &ConnectionHandle,
+    probed: Option<Channel>,
+    shared: &AmqpContext,
+) -> Result<LogCreation, BrokerError> {
+    let queues = Queue::shared(&shared.names, &shared.bounds());
+    let Some(log) = queues.iter().find(|queue| queue.name == shared.names.log) else {
+        return Ok(LogCreation::Unsupported);
+    };
+    if !is_absent(&connection.channel_or(probed).await?, &log.name).await? {
+        return Ok(LogCreation::Existed);
+    }
+    connection.note_declared(false);
+    match try_declare(&connection.channel().await?, &log.name, table(&log.arguments)).await {
+        Err(error) if lacks_streams(&error) => Ok(LogCreation::Unsupported),
+        declared => declared.map(|_| LogCreation::Created).broker_context(|| format!("declaring {}", log.name)),
+    }
 }
 
 /// The message and consumer counts that the broker reports for a queue.

@@ -266,6 +266,14 @@ impl ConnectionManager {
         Ok(())
     }
 
+    /// Drops the connection, if there is one, and reports `reason` until the next is established.
+    pub(super) fn abandon_link(&mut self, driver: &mut Driver<Native>, reason: String) {
+        let Some(link) = self.link.take() else { return };
+        link.abandon();
+        (self.broke, self.last_error) = (true, Some(reason));
+        driver.unlinked(self.rng.next_f64(), self.clock.now());
+    }
+
     /// Abandons the connection if the broker has confirmed nothing for too long.
     pub(super) fn check_confirms(&mut self, driver: &mut Driver<Native>) -> Result<(), LoopExit> {
         let Some(link) = self.link.take_if(|link| driver.check_confirms(link.has_alarm(), self.clock.now())) else {

@@ -119,9 +119,7 @@ impl LogReplayer {
                 component.driver.log_at(bodies, false, reader.cursor());
                 self.reading = Some(Box::pin(read(reader)));
             }
-            // Treat a cluster without a broker log like an empty log.
-            LogReadResult::End(_) | LogReadResult::Failed(BrokerError::Refused(_)) => {
-                let cursor = if let LogReadResult::End(cursor) = result { cursor } else { LogCursor::default() };
+            LogReadResult::End(cursor) => {
                 let LogPassStats { dropped, bytes } = std::mem::take(&mut self.log_read);
                 // A full broker log drops only its oldest sixteenth, so it normally stays close to
                 // its size limit. If messages were dropped and the log is below half of that limit,
@@ -130,7 +128,12 @@ impl LogReplayer {
                 self.pause = self.backoff.pause(self.rng.next_f64());
                 component.driver.log_at(Vec::new(), true, cursor);
             }
-            LogReadResult::Failed(BrokerError::Unreachable(_) | BrokerError::TakenOver) => {
+            LogReadResult::Failed(error) => {
+                // A broker node that was added later has no copy of the log. A new connection goes
+                // to the next address, and gives the combiner's role to another replica.
+                if let BrokerError::Refused(reason) = error {
+                    component.connection.abandon_link(&mut component.driver, reason);
+                }
                 self.log_read = LogPassStats::default();
                 self.pause = self.backoff.pause(self.rng.next_f64());
                 self.start(component.driver.log_cursor());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dayfly_driver::{Task, awaits_lease};
-use dayfly_engine::contract::Receipt;
+use dayfly_engine::contract::{Receipt, Request};
 use dayfly_engine::{CallError, Cause, Instance, Lost, VirtualWorld};
 
 use super::effects::TracedCall;
@@ -190,6 +190,7 @@ impl ModelNode {
             return Ok(());
         };
         self.trace.add(digest(request.path.as_bytes()) ^ digest(&request.body));
+        accept_incomplete(&mut request);
         let mut response = self.call(TracedCall::Invoke, id, |instance| instance.invoke(&request))?;
         if awaits_lease(&response.headers, &mut request.headers) {
             let invocation = ModelInvocation { id, request: Some(request), wants_body, track };
@@ -231,6 +232,7 @@ impl ModelNode {
         for (write, token) in self.watches.split_off(self.checked_watches) {
             let mut request = get("/v1/data/gset/-");
             request.headers.push(("dayfly-after".to_owned(), token.to_string()));
+            accept_incomplete(&mut request);
             // This read is only a measurement, so it must not consume virtual time.
             let before = self.busy_until;
             let response = self.call(TracedCall::Invoke, write, |instance| instance.invoke(&request))?;
@@ -264,5 +266,13 @@ impl ModelNode {
             self.emit(now, ModelHostAction::Gone { write });
         }
         (self.checked_watches, self.is_check_queued) = (0, false);
+    }
+}
+
+/// Lets a bootstrapping replica serve the request. The model's clients do not wait for a bootstrap.
+fn accept_incomplete(request: &mut Request) {
+    let preference = ("prefer".to_owned(), "incomplete=accept".to_owned());
+    if !request.headers.contains(&preference) {
+        request.headers.push(preference);
     }
 }

@@ -43,5 +43,4 @@ pub struct LifecycleProgress {
     pub began: Duration,
     /// How long the replica took to start and bootstrap, once it has.
     pub bootstrap_time: Option<Duration>,
-    pub has_warned: bool,
 }

@@ -48,7 +48,7 @@ variable "data_bucket" {
 }
 
 variable "broker_log" {
-  description = "Whether the broker keeps a log from which new replicas load the database. By default it does if there is no data_bucket. Never enable it on Amazon MQ, where creating a stream results in data loss. Use the same value in the whole cluster."
+  description = "Whether the broker keeps a log from which new replicas load the database. By default it does unless the broker has no streams. Use the same value in the whole cluster."
   type        = bool
   default     = null
 }
@@ -68,7 +68,6 @@ variable "architecture" {
 locals {
   zip = "${path.module}/../../../../target/lambda/dayfly-layer-${var.architecture}.zip"
 
-  has_log    = var.broker_log == null ? var.data_bucket == "" : var.broker_log
   bucket_arn = "arn:${data.aws_partition.current.partition}:s3:::${var.data_bucket}"
 }
 
@@ -113,7 +112,7 @@ resource "aws_lambda_function" "visits" {
   environment {
     variables = {
       DAYFLY_BROKER     = data.aws_secretsmanager_secret_version.broker.secret_string
-      DAYFLY_BROKER_LOG = tostring(local.has_log)
+      DAYFLY_BROKER_LOG = var.broker_log == null ? "" : tostring(var.broker_log)
       DAYFLY_CLUSTER    = var.cluster
       DAYFLY_DATA       = var.data_bucket == "" ? "" : "s3://${var.data_bucket}/dayfly"
     }

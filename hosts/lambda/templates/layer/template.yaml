@@ -40,9 +40,8 @@ Parameters:
     Default: auto
     AllowedValues: [auto, "true", "false"]
     Description: >-
-      Whether the broker keeps a log from which new replicas load the database; auto enables it if
-      there is no DataBucket. Never enable it on Amazon MQ, where creating a stream results in data
-      loss. Use the same value in the whole cluster.
+      Whether the broker keeps a log from which new replicas load the database; auto enables it
+      unless the broker has no streams. Use the same value in the whole cluster.
   Concurrency:
     Type: Number
     Default: 0
@@ -54,9 +53,7 @@ Parameters:
 Conditions:
   HasSecretVersion: !Not [!Equals [!Ref BrokerSecretVersion, ""]]
   HasBucket: !Not [!Equals [!Ref DataBucket, ""]]
-  HasLog: !Or
-    - !Equals [!Ref BrokerLog, "true"]
-    - !And [!Equals [!Ref BrokerLog, auto], !Not [!Condition HasBucket]]
+  HasLogChoice: !Not [!Equals [!Ref BrokerLog, auto]]
   IsBounded: !Not [!Equals [!Ref Concurrency, 0]]
 
 Resources:
@@ -99,7 +96,7 @@ Resources:
             - HasSecretVersion
             - !Sub "{{resolve:secretsmanager:${BrokerSecret}:SecretString:::${BrokerSecretVersion}}}"
             - !Sub "{{resolve:secretsmanager:${BrokerSecret}:SecretString}}"
-          DAYFLY_BROKER_LOG: !If [HasLog, "true", "false"]
+          DAYFLY_BROKER_LOG: !If [HasLogChoice, !Ref BrokerLog, ""]
           DAYFLY_DATA: !If [HasBucket, !Sub "s3://${DataBucket}/dayfly", ""]
           DAYFLY_CLUSTER: !Ref Cluster
 

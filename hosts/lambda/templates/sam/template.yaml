@@ -81,17 +81,18 @@ Parameters:
     Type: String
     Default: ""
     Description: >-
-      S3 bucket in this region for checkpoints, stored under dayfly/CLUSTER/, so that the data
-      survives the loss of all replicas. The bucket is not part of the stack and is not deleted with
-      it. If empty, no checkpoints are saved
+      S3 bucket in this region for checkpoints, stored under dayfly/CLUSTER/. Required with Amazon
+      MQ. The bucket is not part of the stack and is not deleted with it. If empty, the broker log
+      holds the database
     AllowedPattern: "([a-z0-9.-]{3,63})?"
   Confirm:
     Type: String
-    Default: broker
-    AllowedValues: [broker, local, stored]
+    Default: ""
+    AllowedValues: ["", broker, local, stored]
     Description: >-
       When a write is acknowledged: once the broker confirms it (broker), once the replica applies
-      it (local), or once it is also saved in DataBucket (stored)
+      it (local), or once it is also saved in DataBucket (stored). If empty, once it is in the
+      broker log, or in DataBucket on a broker without streams
   Linger:
     Type: String
     Default: quiet

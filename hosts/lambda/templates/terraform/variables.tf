@@ -63,19 +63,19 @@ variable "cluster" {
 }
 
 variable "data_bucket" {
-  description = "S3 bucket in this region for checkpoints, stored under dayfly/CLUSTER/, so that the data survives the loss of all replicas. The bucket is not managed by this module and survives a destroy. If empty, no checkpoints are saved."
+  description = "S3 bucket in this region for checkpoints, stored under dayfly/CLUSTER/. Required with Amazon MQ. The bucket is not managed by this module and survives a destroy. If empty, the broker log holds the database."
   type        = string
   default     = ""
 }
 
 variable "confirm" {
-  description = "When a write is acknowledged: once the broker confirms it (broker), once the replica applies it (local), or once it is also saved in data_bucket (stored)."
+  description = "When a write is acknowledged: once the broker confirms it (broker), once the replica applies it (local), or once it is also saved in data_bucket (stored). If empty, once it is in the broker log, or in data_bucket on a broker without streams."
   type        = string
-  default     = "broker"
+  default     = ""
 
   validation {
-    condition     = contains(["broker", "local", "stored"], var.confirm)
-    error_message = "The value of confirm must be broker, local or stored."
+    condition     = contains(["", "broker", "local", "stored"], var.confirm)
+    error_message = "The value of confirm must be empty, broker, local or stored."
   }
 }
 

@@ -11,6 +11,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use dayfly_cli::Failure;
+use dayfly_common::settings::durability;
 use dayfly_engine::{
     BrokerError, Cause, CheckpointStore, Confirm, DirectoryStore, Ended, Lease, Replica, ReplicaOptions, Runtime,
     SystemWorld,
@@ -23,7 +24,7 @@ use serde_json::json;
 use tokio::sync::watch;
 use tracing::level_filters::LevelFilter;
 
-use crate::settings::table::{CLUSTER, DATA, KEEP, NAME, QUEUE, REGION, ZONE};
+use crate::settings::table::{CLUSTER, KEEP, NAME, QUEUE, REGION, ZONE};
 use crate::settings::{Node, SettingValues, SettingsArgs};
 use crate::{logging, replica};
 use backend::NodeBackend;
@@ -94,11 +95,10 @@ pub fn run(args: &NodeArgs) -> Result<()> {
     if replica::bucket_broker(&values)?.is_none() {
         replica::require_amqp(&values)?;
     }
-    let config = replica::config(&values)?;
+    let mut options = replica::options(&values)?;
     let lease = replica::awake_period(&values)?;
     logging::start(&values, LevelFilter::INFO);
     let runtime = replica::runtime(&values, replica::limits(&values, INSTANCES))?;
-    let mut options = replica::options(&values, config);
     options.config.name = values.text_given(&NAME).map(str::to_owned);
     options.config.region = values.text(&REGION).to_owned();
     options.config.zone = values.text(&ZONE).to_owned();
@@ -163,7 +163,7 @@ async fn node(
     // Reuse the replica name after a crash, so that the new instance takes over the crashed one's
     // inbox.
     options.config.name = Some(name.clone());
-    let memory_only = replica::memory_only_notice(values).inspect(|notice| tracing::info!("{notice}")).is_some();
+    let memory_only = replica::storage(values)?.is_none();
     if json {
         let pid = std::process::id();
         let line =
@@ -202,7 +202,7 @@ async fn node(
     }
 
     let kind = if replica::directory(values).is_some() { "directory" } else { "bucket" };
-    let data = values.text_given(&DATA).map(|data| format!("the {kind} {data}"));
+    let data = durability::data(values).map(|data| format!("the {kind} {data}"));
     let shutdown = NodeShutdown { replica: &replica, keep: values.switch(&KEEP), data: data.as_deref() };
     let graceful_shutdown = async {
         // Drain the HTTP server first, so that requests in flight get their responses.

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use dayfly_common::settings::durability::DEFAULT_DIRECTORY;
 use dayfly_common::settings::{
     NATIVE, ProviderSettings, SettingError, SettingOrigin, SettingValues, table, unknown_variables,
 };
@@ -48,7 +49,11 @@ fn load_with<S: SettingsScope>(given: &SettingsArgs<S>, path: Option<&Path>) -> 
             return Err(SettingError(format!("--{key} needs --{}", needed.key)));
         }
     }
-    Ok(values.for_command(command))
+    let mut values = values.for_command(command);
+    if command == "up" && !values.is_given(&table::BROKER) && !values.switch(&table::EPHEMERAL) {
+        values.set_default(&table::DATA, DEFAULT_DIRECTORY);
+    }
+    Ok(values)
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ setting per line:
   broker = \"amqp://me:secret@broker.example/\"
   region = \"eu\"
   store-mib = 128
-  broker-log = true
+  strict-confirm = true
 
 Passwords and keys are masked. This command accepts the settings flags of `up` and `node`, so that you can
 preview their effect.

@@ -46,7 +46,8 @@ With --ephemeral, the database survives as long as one complete replica does, aw
 others are killed at once. A request in flight on a killed replica gets 503 no_replica, and may or may not
 have been applied. Any other request that gets 503 no_replica was not applied.
 
-With --data, the stored data is loaded before the start-up line is printed and requests are served.
+Without --broker or --ephemeral, the data is kept in ./dayfly-data, unless --data names another place.
+Stored data is loaded before the start-up line is printed and requests are served.
 
 On Ctrl-C, the process exits once all writes are saved and published, and reports on stderr what it is
 waiting for. Saving has no time limit; the wait for an unavailable broker is limited to 20 s. A second
@@ -56,7 +57,7 @@ Examples:
   dayfly up                                             run three replicas on 127.0.0.1:8080
   dayfly up --replicas 8 --regions eu,us --ephemeral    freeze, kill and replace replicas continually
   dayfly up --ephemeral --mean-life 0 --idle 5          no random kills; reclaim idle replicas after 5 s
-  dayfly up --data state                                keep the data across restarts
+  dayfly up --data :memory:                             keep nothing, as for a test
   dayfly up --json --listen 127.0.0.1:0                 for scripts: print JSON lines and use a free port,
                                                         which the first line reports
 
@@ -129,14 +130,14 @@ async fn up(
     let outcome = match founded {
         Some(Ok(())) => {
             let ephemeral = values.switch(&EPHEMERAL);
-            let memory_only = replica::memory_only_notice(values);
+            let storage = replica::storage(values)?;
             let text = format!(
-                "dayfly: cluster {} of {} replicas in {} at {url}{}; press Ctrl-C to stop{}",
+                "dayfly: cluster {} of {} replicas in {} at {url}{}; press Ctrl-C to stop\ndayfly: data is kept in {}",
                 values.text(&CLUSTER),
                 values.number(&REPLICAS_NUMBER),
                 values.list(&REGIONS).join(", "),
                 if ephemeral { format!(", ephemeral with --seed {seed}") } else { String::new() },
-                memory_only.map(|notice| format!("\ndayfly: {notice}")).unwrap_or_default(),
+                storage.as_deref().unwrap_or("memory only"),
             );
             let object = json!({
                 "listening": url,
@@ -145,7 +146,8 @@ async fn up(
                 "regions": values.list(&REGIONS),
                 "ephemeral": ephemeral,
                 "seed": ephemeral.then_some(seed),
-                "memory_only": memory_only.is_some(),
+                "storage": storage,
+                "memory_only": storage.is_none(),
             });
             reporter.print(&text, &object)?;
             let tasks = [

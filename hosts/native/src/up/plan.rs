@@ -44,9 +44,9 @@ impl UpPlan {
     pub fn of(values: &SettingValues, seed: u64) -> Result<Self> {
         let replicas = values.number(&REPLICAS_NUMBER) as usize;
         let ephemeral = values.switch(&EPHEMERAL);
-        let mut config = replica::config(values)?;
+        let mut options = replica::options(values)?;
         if ephemeral && values.number_given(&RETENTION).is_none() {
-            config.retention_ms = EPHEMERAL_RETENTION_MS;
+            options.config.retention_ms = EPHEMERAL_RETENTION_MS;
         }
         let max = values.number_given(&MAX_REPLICAS).map(|max| max as usize).filter(|_| ephemeral);
         let replicas_max = match max {
@@ -64,7 +64,7 @@ impl UpPlan {
         let mean_life = (mean_life > 0.0).then(|| Duration::from_secs_f64(mean_life));
         let lease = if ephemeral {
             let awake_ms = (values.seconds_given(&AWAKE_SECONDS).unwrap_or(EPHEMERAL_AWAKE_S) * 1_000.0) as u64;
-            if config.retention_ms <= awake_ms + idle.as_millis() as u64 {
+            if options.config.retention_ms <= awake_ms + idle.as_millis() as u64 {
                 let must = "must be longer than --awake-seconds plus --idle, or live replicas would be considered gone";
                 return Err(values.reject(&RETENTION, must).into());
             }
@@ -84,11 +84,7 @@ impl UpPlan {
         Ok(Self {
             limits: replica::limits(values, (replicas_max + replicas_max / 2 + INSTANCES_SPARE) as u32),
             settings: LocalClusterSettings {
-                options: ReplicaOptions {
-                    lease,
-                    objects: replica::bucket(values)?,
-                    ..replica::options(values, config)
-                },
+                options: ReplicaOptions { lease, objects: replica::bucket(values)?, ..options },
                 regions: regions(values, replicas)?,
                 is_new_cluster: broker.is_in_process(),
                 name_tag: if broker.is_in_process() { String::new() } else { random_name_prefix() },
@@ -133,7 +129,7 @@ mod tests {
     use crate::settings::tests::values;
 
     fn plan(args: &[&str]) -> Result<UpPlan> {
-        UpPlan::of(&values::<Up>(args)?, 1)
+        UpPlan::of(&values::<Up>(&[args, &["--data", ":memory:"]].concat())?, 1)
     }
 
     #[test]

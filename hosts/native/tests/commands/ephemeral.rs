@@ -18,7 +18,7 @@ struct EphemeralUpProcess(Child, String);
 
 impl EphemeralUpProcess {
     fn start(args: &[&str]) -> Self {
-        let args = [&["up", "--json", "--listen", "127.0.0.1:0"], args].concat();
+        let args = [&["up", "--data", ":memory:", "--json", "--listen", "127.0.0.1:0"], args].concat();
         let mut child = program("", &args).stderr(std::process::Stdio::null()).spawn().expect("it can be started");
         let mut out = BufReader::new(child.stdout.take().expect("it is piped"));
         let mut first = String::new();

@@ -27,7 +27,7 @@ struct KeepTargetProcess {
 impl KeepTargetProcess {
     fn start(args: &[&str]) -> Self {
         let mut child = Command::new(env!("CARGO_BIN_EXE_dayfly"))
-            .args(["up", "--json", "--listen", "127.0.0.1:0"])
+            .args(["up", "--data", ":memory:", "--json", "--listen", "127.0.0.1:0"])
             .args(args)
             .stdout(Stdio::piped())
             .spawn()

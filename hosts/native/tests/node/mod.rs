@@ -5,7 +5,6 @@ mod backup;
 mod clocks;
 mod disconnects;
 mod memory;
-mod memory_only;
 mod process;
 mod shutdown;
 

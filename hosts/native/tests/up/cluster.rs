@@ -23,9 +23,10 @@ pub struct UpTestCluster {
 }
 
 impl UpTestCluster {
-    /// Starts `dayfly up` with `args` on a free port, and waits until it is listening.
+    /// Starts `dayfly up` with `args` on a free port, and waits until it is listening. The data is
+    /// in memory unless `args` has `--data`.
     pub fn start(args: &[&str]) -> Self {
-        Self::start_as(Command::new(env!("CARGO_BIN_EXE_dayfly")), args)
+        Self::start_as(in_memory(), args)
     }
 
     /// Starts a cluster like [`UpTestCluster::start`], but from a prepared command, such as one
@@ -146,4 +147,11 @@ impl Drop for UpTestCluster {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Returns a `dayfly` command that creates no data directory unless a flag names one.
+pub fn in_memory() -> Command {
+    let mut program = Command::new(env!("CARGO_BIN_EXE_dayfly"));
+    program.env("DAYFLY_DATA", ":memory:");
+    program
 }

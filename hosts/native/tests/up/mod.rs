@@ -4,11 +4,11 @@
 mod backup;
 mod cluster;
 mod data_directory;
+mod defaults;
 mod doc_examples;
 mod export;
 mod large_values;
 mod loading;
-mod memory_only;
 mod metrics_page;
 mod monitoring;
 mod other_types;
@@ -312,7 +312,7 @@ fn platform_scales_up_when_all_replicas_are_busy() {
 #[test]
 fn address_in_use_is_reported() {
     let cluster = UpTestCluster::start(&["--replicas", "1"]);
-    let second = Command::new(env!("CARGO_BIN_EXE_dayfly"))
+    let second = cluster::in_memory()
         .args(["up", "--replicas", "1", "--listen", &cluster.address.to_string()])
         .output()
         .expect("it runs");
@@ -324,7 +324,7 @@ fn address_in_use_is_reported() {
 #[test]
 fn invalid_arguments_fail_before_startup() {
     for args in [&["--replicas", "0"][..], &["--regions", "eu,eu"], &["--mean-life", "3"], &["--listen", "nowhere"]] {
-        let output = Command::new(env!("CARGO_BIN_EXE_dayfly")).arg("up").args(args).output().expect("it runs");
+        let output = cluster::in_memory().arg("up").args(args).output().expect("it runs");
         assert!(!output.status.success() && output.stdout.is_empty(), "{args:?}: {output:?}");
         assert!(!output.stderr.is_empty());
     }

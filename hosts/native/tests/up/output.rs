@@ -11,7 +11,7 @@ use crate::up::cluster::UpTestCluster;
 fn an_idle_cluster_repeats_its_status_only_as_json() {
     let mut up = Command::new(env!("CARGO_BIN_EXE_dayfly"));
     let mut child = up
-        .args(["up", "--replicas", "1", "--listen", "127.0.0.1:0"])
+        .args(["up", "--data", ":memory:", "--replicas", "1", "--listen", "127.0.0.1:0"])
         .stdout(Stdio::piped())
         .spawn()
         .expect("dayfly starts");

@@ -1,7 +1,8 @@
 //! Tests watches on `dayfly up`: long polls, server-sent event streams and `dayfly watch`.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, ErrorKind, Read};
+use std::io::ErrorKind::{ConnectionReset, TimedOut, WouldBlock};
+use std::io::{BufRead, BufReader, Read};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 use std::thread;
@@ -59,16 +60,17 @@ impl SseEventStream {
         Self(BufReader::new(ChunkedBodyReader { stream: lines, left: 0 }))
     }
 
-    /// Returns the next event, or `None` if the stream has ended or stays silent for `time`.
+    /// Returns the next event, or `None` if the stream has ended or stays silent for `time`. As in
+    /// a browser, an event that is cut off is discarded.
     fn next_within(&mut self, time: Duration) -> Option<SseEvent> {
         self.0.get_ref().stream.get_ref().set_read_timeout(Some(time)).expect("it can be set");
         let (mut id, mut line) = (String::new(), String::new());
         loop {
             line.clear();
             match self.0.read_line(&mut line) {
-                Ok(0) => return None,
+                Ok(_) if !line.ends_with('\n') => return None,
                 Ok(_) => {}
-                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => return None,
+                Err(error) if matches!(error.kind(), WouldBlock | TimedOut | ConnectionReset) => return None,
                 Err(error) => panic!("{error}"),
             }
             if let Some(value) = line.strip_prefix("id: ") {
@@ -161,9 +163,18 @@ fn stalled_reader_skips_to_latest_value() {
     for number in 1..=WRITES {
         assert_eq!(cluster.send("POST", PATH, &json!({"set": value(number)})).status, 200);
     }
-    let mut seen = 0;
-    while events.next().1["value"] != value(WRITES) {
-        seen += 1;
+    let (mut seen, mut last_id) = (0, None);
+    loop {
+        // If the writes were slow, the server has closed the stalled connection, perhaps inside an
+        // event. A client then resumes the stream.
+        let (id, data) = events.next_within(TIMEOUT).unwrap_or_else(|| {
+            events = SseEventStream::follow(&cluster, PATH, last_id.as_deref());
+            events.next()
+        });
+        if data["value"] == value(WRITES) {
+            break;
+        }
+        (seen, last_id) = (seen + 1, Some(id));
     }
     // Some events fit in the kernel's socket buffers, which by default hold up to 10 MB of the 36
     // MB written.

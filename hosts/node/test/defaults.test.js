@@ -1,0 +1,32 @@
+// Acknowledged writes survive a kill with default settings.
+
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { test } from "node:test";
+import { fileURLToPath } from "node:url";
+import { start } from "../../../clients/js/test/servers.js";
+import { scratchDirectory } from "./databases.js";
+
+const SERVER = fileURLToPath(new URL("../bin/serve.js", import.meta.url));
+
+/** Starts the package's server, increments a counter, and kills the server. */
+async function countOnce(t, cwd, variables = {}) {
+  const env = { PATH: process.env.PATH, DAYFLY_LISTEN: "127.0.0.1:0", ...variables };
+  const server = await start(t, process.execPath, [SERVER], { cwd, env });
+  const response = await fetch(`${server.url}/v1/data/gcounter/n`, { method: "POST", body: '{"increment":1}' });
+  const { value } = await response.json();
+  await server.kill();
+  return value;
+}
+
+test("the server keeps a write in ./dayfly-data", async (t) => {
+  const cwd = scratchDirectory();
+  assert.deepEqual([await countOnce(t, cwd), await countOnce(t, cwd)], [1, 2]);
+  assert.ok(existsSync(`${cwd}/dayfly-data`));
+});
+
+test("the server creates no directory for :memory:", async (t) => {
+  const [cwd, variables] = [scratchDirectory(), { DAYFLY_DATA: ":memory:" }];
+  assert.deepEqual([await countOnce(t, cwd, variables), await countOnce(t, cwd, variables)], [1, 1]);
+  assert.ok(!existsSync(`${cwd}/dayfly-data`) && !existsSync(`${cwd}/:memory:`));
+});
