@@ -29,6 +29,11 @@ impl Stamp {
         Timestamp(self.0 >> 16)
     }
 
+    /// Returns the smallest stamp that is greater than this one.
+    pub fn next(self) -> Self {
+        Self(self.0.saturating_add(1))
+    }
+
     /// Returns the smallest stamp for the wall-clock time `now`.
     pub fn at(now: Timestamp) -> Self {
         Self(now.0.min((1 << 48) - 1) << 16)
@@ -59,7 +64,7 @@ impl Clock {
     /// Issues a stamp for a new write. It is greater than every stamp that this clock has issued
     /// or, within [`AHEAD_MAX_MS`], observed.
     pub fn tick(&mut self, now: Timestamp) -> Stamp {
-        self.last = Stamp::at(now).max(Stamp(self.last.0 + 1));
+        self.last = Stamp::at(now).max(self.last.next());
         self.last
     }
 
