@@ -1,6 +1,7 @@
 //! The core's integration and property tests.
 
 mod allocation;
+mod batches;
 mod fresh_reads;
 mod groups;
 mod journal;
