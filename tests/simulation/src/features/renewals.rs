@@ -82,8 +82,14 @@ impl RenewedKey {
         let (mut operations, ttl_ms, is_if_none) = match kind {
             0..4 => (vec![self.write(id)], None, false),
             4..7 => ([self.write(id)].into_iter().chain(is_whole.then_some(expire)).collect(), Some(ms), true),
-            7..17 => (vec![expire], Some(ms), kind < 9),
-            17 => (vec![expire], Some(NEVER), false),
+            7..15 => (vec![expire], Some(ms), kind < 9),
+            15..18 => {
+                // Only the last TTL of a batch applies, so the model need not know of the first.
+                let mut replaced = expire.clone();
+                replaced["expires_in"] = json!([1, 60][id % 2]);
+                let operations = ms.is_multiple_of(250).then_some(replaced).into_iter().chain([expire]);
+                (operations.collect(), Some(if kind == 17 { NEVER } else { ms }), false)
+            }
             _ => (vec![json!({ "delete": true })], None, false),
         };
         if let (Some(last), Some(ms)) = (operations.last_mut(), ttl_ms) {
