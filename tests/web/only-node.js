@@ -38,7 +38,9 @@ test("a day with only Node", async (t) => {
   const url = `http://127.0.0.1:${await freePort()}`;
   Object.assign(env, { DAYFLY_TOKEN_KEYS: key });
   const startDatabase = () =>
-    start(t, `${cwd}/node_modules/.bin/dayfly-embedded`, [], { env: { ...env, DAYFLY_LISTEN: new URL(url).host } });
+    start(t, `${cwd}/node_modules/.bin/dayfly-embedded`, [], {
+      env: { ...env, DAYFLY_DATA: ":memory:", DAYFLY_LISTEN: new URL(url).host },
+    });
   const database = await startDatabase();
   shell(cwd, "npm run build");
   const site = await start(

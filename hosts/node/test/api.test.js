@@ -7,7 +7,7 @@ import express from "express";
 import { rateLimit } from "express-rate-limit";
 import session from "express-session";
 import { eventually, serve } from "../../../clients/js/test/servers.js";
-import { newCluster, open } from "./databases.js";
+import { newCluster, open, scratchDirectory } from "./databases.js";
 import { blocks, readPage } from "./pages.js";
 
 for (const [mode, options] of Object.entries({ "in memory": {}, "with a broker": newCluster() })) {
@@ -179,7 +179,8 @@ test("the declarations list exactly the documented settings", () => {
 for (const page of ["README.md", "docs/guides/redis.md", "docs/guides/embedded.md", "hosts/node/README.md"]) {
   test(`the examples in ${page} return the documented values`, async () => {
     const code = (page.endsWith("redis.md") ? blocks(page).join("") : blocks(page)[0])
-      .replaceAll('Dayfly("http://127.0.0.1:8080")', "Dayfly()")
+      .replaceAll('Dayfly("http://127.0.0.1:8080")', 'Dayfly({ data: ":memory:" })')
+      .replace('"shop-data"', JSON.stringify(scratchDirectory()))
       .replace(/ from "dayfly(-embedded)?";/g, ` from "${import.meta.resolve("dayfly-embedded")}";`)
       .replace(/^(.*);\s\/\/ => (.*)$/gm, "results.push([$1, $2]);");
     const { results } = await import(`data:text/javascript,${encodeURIComponent(`export const results = [];${code}`)}`);

@@ -6,7 +6,7 @@ import { test } from "node:test";
 import { Dayfly } from "dayfly-embedded";
 import Redis from "ioredis";
 import { Dayfly as Client } from "../../../clients/js/src/index.js";
-import { eventually, freePort, setting, start, TOKEN_KEYS, up } from "../../../clients/js/test/servers.js";
+import { clusterName, eventually, freePort, setting, start, TOKEN_KEYS, up } from "../../../clients/js/test/servers.js";
 import { scratchDirectory } from "./databases.js";
 import { blocks, linkPackages } from "./pages.js";
 import { ROOT, runIn } from "./tarball.js";
@@ -18,7 +18,8 @@ symlinkSync(`${ROOT}/../../clients/js`, `${cwd}/node_modules/dayfly`);
 linkPackages(cwd, "express", "express-rate-limit", "express-session", "ioredis");
 
 function save(name, page) {
-  writeFileSync(`${cwd}/${name}`, blocks(`docs/${page}`)[0]);
+  // The broker log of a fixed cluster name would keep the data of earlier runs.
+  writeFileSync(`${cwd}/${name}`, blocks(`docs/${page}`)[0].replace('"shop"', `"${clusterName()}"`));
   return name;
 }
 
