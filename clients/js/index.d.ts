@@ -129,6 +129,7 @@ export interface Options extends Omit<ReadOptions, "signal"> {
   lossTimeoutMs?: number;
   /**
    * Accepts reads from a replica that is still bootstrapping, or a view that is still backfilling.
+   * Without it, such a read is retried until its deadline. Writes always wait for the bootstrap.
    */
   acceptIncomplete?: boolean;
   /** Parses a number as a `JsonNumber` if JavaScript would change its text, as with `1.0`. */
@@ -437,6 +438,7 @@ export type ClientErrorCode =
   | "aborted"
   | "bad_answer"
   | "client_error"
+  // A view is still backfilling, or a server of 0.3.0 is still bootstrapping.
   | "incomplete"
   | "session_lost"
   | "timeout"

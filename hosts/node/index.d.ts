@@ -4,7 +4,8 @@ export * from "./generated/client/index.js";
 
 /**
  * Starts a replica in this process. Resolves once it has connected to the broker and loaded its
- * stored data. Rejects with a `TypeError` if a setting is invalid.
+ * stored data. Rejects with a `TypeError` if a setting is invalid, or if neither `broker` nor
+ * `data` is set.
  */
 export function connect(options?: EmbeddedOptions): Promise<Dayfly>;
 
@@ -73,7 +74,7 @@ type List = string | readonly string[];
 export interface Settings {
   /**
    * The RabbitMQ URL, one for each broker node, or `s3://BUCKET/PREFIX` for a cluster that shares
-   * only a bucket. Without one, the replica has no peers.
+   * only a bucket. Without one, the replica has no peers, and `data` is required.
    */
   broker: string | URL | readonly (string | URL)[];
   retryStart: boolean;
@@ -82,6 +83,7 @@ export interface Settings {
   name: string;
   region: string;
   zone: string;
+  /** Default: `stored` with a directory in `data` and no broker log, otherwise `broker`. */
   confirm: "local" | "broker" | "stored";
   strictConfirm: boolean;
   queueType: "classic" | "quorum";
@@ -111,9 +113,13 @@ export interface Settings {
   inboxMib: number;
   retention: number;
   holdFolding: boolean;
+  /** On by default with RabbitMQ. Turn it off for a broker without streams, such as Amazon MQ. */
   brokerLog: boolean;
   brokerLogMib: number;
-  /** The directory in which the state is saved. Only replicas that use RabbitMQ can share one. */
+  /**
+   * The directory in which the state is saved, or `":memory:"` for none. Required without `broker`.
+   * Only replicas that use RabbitMQ can share a directory.
+   */
   data: string;
   saveSeconds: number;
   bucketRegion: string;
