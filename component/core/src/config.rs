@@ -200,7 +200,7 @@ mod tests {
             store_bytes: table.store_bytes,
             combine_above: table.combine_above,
             combine_ms: table.combine_ms,
-            log_bytes: table.log_bytes,
+            log_bytes: table.durability.log_bytes,
             ..Config::with_defaults("test")
         };
         assert_eq!(Config::with_defaults("test"), expected);
