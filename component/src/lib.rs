@@ -19,7 +19,7 @@ use std::cell::{Cell, RefCell};
 use bindings::exports::dayfly::replica::types::Effects;
 use bindings::exports::dayfly::replica::{
     access, api, bucket, bursts, calls, changes, checkpoint, folding, idempotency, identity, inbox, journal, leases,
-    lifecycle, log_check, moving, outbox, overlay, pipeline, resends, shared_store,
+    lifecycle, log_check, moving, outbox, overlay, pipeline, recovery, resends, shared_store,
 };
 use dayfly_core::api::{AuthGate, Authorized};
 use dayfly_core::config::KeyLimits;
@@ -332,6 +332,16 @@ impl leases::Guest for ReplicaComponent {
 impl log_check::Guest for ReplicaComponent {
     fn doubt() -> Effects {
         with_replica(Replica::doubt_log).into()
+    }
+}
+
+impl recovery::Guest for ReplicaComponent {
+    fn has_writer(key: Option<String>) -> bool {
+        with_replica(|replica, _| replica.has_writer(key.as_deref()))
+    }
+
+    fn has_seen(chunk: Vec<u8>) -> bool {
+        with_replica(|replica, _| replica.has_seen_part(&chunk))
     }
 }
 

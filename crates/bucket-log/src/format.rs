@@ -87,6 +87,16 @@ mod tests {
         }
 
         #[test]
+        fn every_flipped_bit_and_truncation_is_detected(list: [[u8; 4]; 2]) {
+            let object = encode(Vec::from(list.map(Vec::from)));
+            for bit in 0..8 * object.len() {
+                let mut flipped = object.clone();
+                flipped[bit / 8] ^= 1 << (bit % 8);
+                prop_assert!(decode_list(flipped).is_err() && decode_list(object[..bit / 8].to_vec()).is_err());
+            }
+        }
+
+        #[test]
         fn any_content_decodes_as_it_does_in_general(content: [u8; 3]) {
             let object = encode(content.map(|byte| byte % 3));
             prop_assert_eq!(decode(&object), decode_list(object));

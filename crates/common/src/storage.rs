@@ -16,12 +16,16 @@
 //! can share a store with this version. They used `/` as the key separator, which some stores
 //! reject. Such keys are still loaded and compacted.
 //!
+//! Each stamp has the checksum of its value, and the id of a pass has that of its plan. A damaged
+//! value leads to a [`recovery`].
+//!
 //! A replica with a private store compacts with each checkpoint, as [`compaction`] decides.
 //! [`shared`] compacts a store that several instances use.
 
 pub mod bundle;
 pub mod compaction;
 mod keys;
+pub mod recovery;
 pub mod shared;
 mod stamp;
 
@@ -37,6 +41,7 @@ use futures_util::future::maybe_done;
 pub use bundle::{BUNDLE_BYTES_MAX, BundlePart};
 use compaction::{Blob, Compaction, LiveState, Rewrite, Tuning, Writers, writers_of};
 use keys::{KeyKind, StoreKeys};
+use recovery::Damage;
 
 /// How many individually stored writes (deltas, or replication messages from older versions) may
 /// accumulate before they are compacted.
@@ -74,8 +79,10 @@ pub struct KeyValueCheckpoints<V> {
     /// The stored values whose content this instance has merged into its state. Only these may be
     /// deleted, because only their data is in this instance's checkpoints.
     known: RefCell<BTreeMap<String, KnownValue>>,
-    /// The values that are corrupt, or that the component rejected. They are never deleted.
+    /// The values that the component rejected. They are never deleted.
     preserved: RefCell<BTreeSet<String>>,
+    /// The values that the latest load found corrupt. The next checkpoint deletes them.
+    corrupt: RefCell<Vec<String>>,
     /// The size of the latest finished pass that this instance has loaded or written.
     base_bytes: Cell<usize>,
     /// The component's state version at the last checkpoint.
@@ -114,6 +121,12 @@ impl KnownValue {
     }
 }
 
+/// The result of reading the store, before it is recorded.
+struct ReadValues {
+    loaded: LoadedValues,
+    known: BTreeMap<String, KnownValue>,
+}
+
 /// The data that was loaded from the key-value store.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct LoadedValues {
@@ -125,8 +138,24 @@ pub struct LoadedValues {
     /// Frames of writes, which older versions stored instead of deltas. Pass them to
     /// `checkpoint.replay` after the parts are loaded.
     pub writes: Vec<Vec<u8>>,
-    /// The keys of values that could not be decoded. They are never deleted.
+    /// The keys of the corrupt values. If there are any, store nothing before a [`recovery`] has
+    /// succeeded. Then store the whole state, which deletes them.
     pub broken: Vec<String>,
+}
+
+impl LoadedValues {
+    /// Returns the chunks of the parts and the deltas.
+    pub fn chunks(&self) -> impl Iterator<Item = &[u8]> {
+        self.parts.iter().chain(&self.deltas).map(|(_, chunk)| chunk.as_slice())
+    }
+
+    /// Adds the values of a later read.
+    pub fn extend(&mut self, later: Self) {
+        self.parts.extend(later.parts);
+        self.deltas.extend(later.deltas);
+        self.writes.extend(later.writes);
+        self.broken.extend(later.broken);
+    }
 }
 
 impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
@@ -139,6 +168,7 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
             next: Cell::new(0),
             known: RefCell::default(),
             preserved: RefCell::default(),
+            corrupt: RefCell::default(),
             base_bytes: Cell::new(0),
             version: Cell::new(0),
             replaces_all: Cell::new(false),
@@ -153,13 +183,16 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     pub async fn load(&self) -> Result<LoadedValues, String> {
         self.known.borrow_mut().clear();
         self.preserved.borrow_mut().clear();
-        self.load_new().await
+        self.corrupt.borrow_mut().clear();
+        let read = self.read_unread(|_| true).await?;
+        self.corrupt.borrow_mut().clone_from(&read.loaded.broken);
+        Ok(self.note_read(read))
     }
 
     /// Like [`Self::load`], but skips the values that this instance has read or written.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store does, or if a value is corrupt.
     pub async fn load_new(&self) -> Result<LoadedValues, String> {
         self.load_unread(|_| true).await
     }
@@ -167,7 +200,7 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     /// Like [`Self::load_new`], but also skips the values whose writes have arrived as frames.
     ///
     /// # Errors
-    /// Fails if the store does.
+    /// Fails if the store does, or if a value is corrupt.
     pub async fn load_missed(&self, received: &ReceivedStamps) -> Result<LoadedValues, String> {
         // Only an instance that has read all planned values may continue a pass.
         let is_plan = |key: &str| matches!(self.keys.kind(key), Some(KeyKind::Plan { .. }));
@@ -175,10 +208,23 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     }
 
     async fn load_unread(&self, is_wanted: impl Fn(&str) -> bool) -> Result<LoadedValues, String> {
-        let mut loaded = LoadedValues::default();
-        // Add values to `known` only on success. Otherwise a later compaction could delete data
-        // that the caller never merged.
-        let mut read = BTreeMap::new();
+        let read = self.read_unread(is_wanted).await?;
+        match read.loaded.broken.first() {
+            Some(key) => Err(Damage::corrupt(key).problem),
+            None => Ok(self.note_read(read)),
+        }
+    }
+
+    /// Records values as known. Call it only if the caller will get them, or a later compaction
+    /// could delete data that was never merged.
+    fn note_read(&self, ReadValues { loaded, mut known }: ReadValues) -> LoadedValues {
+        self.known.borrow_mut().append(&mut known);
+        self.measure_base();
+        loaded
+    }
+
+    async fn read_unread(&self, is_wanted: impl Fn(&str) -> bool) -> Result<ReadValues, String> {
+        let (mut loaded, mut read) = (LoadedValues::default(), BTreeMap::new());
         let mut is_whole = false;
         while !std::mem::replace(&mut is_whole, true) {
             let mut keys = self.values.keys().await?;
@@ -196,24 +242,23 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
                 }
             }
         }
-        self.known.borrow_mut().append(&mut read);
-        self.preserved.borrow_mut().extend(loaded.broken.iter().cloned());
-        self.measure_base();
-        Ok(loaded)
+        Ok(ReadValues { loaded, known: read })
     }
 
     /// Adds a value to `loaded`. Returns `None` if it is corrupt.
     fn decode(&self, key: &str, value: Vec<u8>, loaded: &mut LoadedValues) -> Option<KnownValue> {
         let kind = self.keys.kind(key)?;
+        let is_intact = stamp::is_intact(key, &value);
         if let KeyKind::Plan { .. } = kind {
-            return Some(KnownValue::of_plan(&value));
+            // A plan holds no data. Without it, a later pass deletes the planned values.
+            return Some(if is_intact { KnownValue::of_plan(&value) } else { KnownValue::default() });
         }
         if kind == KeyKind::Write {
             let bytes = value.len();
             loaded.writes.push(value);
             return Some(KnownValue { bytes, ..KnownValue::default() });
         }
-        let Some(mut parts) = bundle::decode(&value) else {
+        let Some(mut parts) = bundle::decode(&value).filter(|_| is_intact) else {
             loaded.broken.push(key.to_owned());
             return None;
         };
@@ -229,7 +274,9 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     }
 
     fn has_read(&self, key: &str) -> bool {
-        self.known.borrow().contains_key(key) || self.preserved.borrow().contains(key)
+        self.known.borrow().contains_key(key)
+            || self.preserved.borrow().contains(key)
+            || self.corrupt.borrow().iter().any(|corrupt| corrupt == key)
     }
 
     /// Returns the stamps of the deltas that were loaded.
@@ -271,15 +318,15 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     /// # Errors
     /// Fails if the store returns an error. The value may have been stored anyway.
     pub async fn store_delta(&self, parts: Vec<BundlePart>, is_complete: bool) -> Result<DeltaStamp, String> {
-        let stamp = self.fresh_stamp() + if is_complete { keys::COMPLETE_MARK } else { "" };
         let (known, mut value) = (KnownValue::of_delta(&parts), Vec::new());
         bundle::encode_whole(&mut value, parts);
+        let stamp = self.fresh_stamp(&value) + if is_complete { keys::COMPLETE_MARK } else { "" };
         self.values.set(&self.keys.delta(&stamp), value).await?;
         self.known.borrow_mut().insert(self.keys.delta(&stamp), known);
         Ok(DeltaStamp(stamp))
     }
 
-    /// Stores the parts that have changed since the last checkpoint, and deletes nothing. `save`
+    /// Stores the parts that have changed since the last checkpoint, without compacting. `save`
     /// calls the component's `checkpoint.save`.
     ///
     /// # Errors
@@ -292,13 +339,16 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     async fn store_parts(&self, SavedParts { version, parts }: SavedParts) -> Result<usize, String> {
         let mut stored = 0;
         for bundle in bundle::encode(parts.into_iter()) {
-            let key = self.keys.checkpoint(&self.fresh_stamp());
+            let key = self.keys.checkpoint(&self.fresh_stamp(&bundle.bytes));
             let (bytes, writers) = (bundle.bytes.len(), Some(bundle.writers));
             self.values.set(&key, bundle.bytes).await?;
             self.known.borrow_mut().insert(key, KnownValue { bytes, writers, ..KnownValue::default() });
             stored += bytes;
         }
         self.version.set(version);
+        let corrupt = self.corrupt.borrow().clone();
+        self.delete_all(&corrupt).await?;
+        self.corrupt.borrow_mut().clear();
         Ok(stored)
     }
 
@@ -368,8 +418,8 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         (rewrite, replaced)
     }
 
-    fn fresh_stamp(&self) -> String {
-        format!("{}-{:x}", self.instance, self.next.replace(self.next.get() + 1))
+    fn fresh_stamp(&self, value: &[u8]) -> String {
+        stamp::of_value(&self.instance, self.next.replace(self.next.get() + 1), value)
     }
 }
 

@@ -4,6 +4,7 @@
 //! The component is modeled as a set of dots that are live or removed, where removal wins on a
 //! join. As in the real component, each instance splits its state into parts differently.
 
+mod damage;
 mod shared;
 
 use std::cell::RefCell;
@@ -344,7 +345,7 @@ fn legacy_keys_are_replaced_by_portable_keys() {
 }
 
 #[test]
-fn foreign_and_corrupt_values_are_preserved() {
+fn foreign_values_are_preserved_and_corrupt_ones_replaced() {
     let store = MockKeyValueStore { values: Rc::default(), rng: Rc::new(RefCell::new(Rng::new(1))), fails: false };
     let foreign = [("dayfly/c", "x"), ("dayfly/c/other/1", "x"), ("dayfly/cc/state/1", "x"), ("app", "x")];
     for (key, value) in foreign {
@@ -357,7 +358,8 @@ fn foreign_and_corrupt_values_are_preserved() {
     let mut component = ModelComponent { version: 1, cut: 5, ..ModelComponent::default() };
     component.join(&Dots::from([((1, 1), true)]));
     block_on(checkpoints.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
-    assert_eq!(store.values.borrow().len(), foreign.len() + 2, "undecodable values must be kept");
+    assert_eq!(store.values.borrow().len(), foreign.len() + 1);
+    assert_eq!(state_of(&store), component.dots);
 }
 
 #[test]

@@ -24,7 +24,8 @@ use self::catalog::{ObjectCatalog, ObjectListing};
 use self::chain::{SaveChain, stored_bytes};
 use self::object::ObjectName;
 use crate::broker::BoxFuture;
-use crate::checkpoint::CheckpointError;
+use crate::checkpoint::{CheckpointError, Damage, Loaded};
+use crate::contract::Part;
 use crate::world::system_now_ms;
 
 /// Limits on concurrent requests and on their total bytes. A single larger object is fetched alone.
@@ -68,11 +69,27 @@ pub async fn probe(objects: &dyn Objects) -> Result<(), CheckpointError> {
     objects.delete(key).await
 }
 
-/// Access to the state of the replica that is being checkpointed. Every call fails once the replica
-/// has discarded that state.
-pub(crate) trait ReplicaAccess {
+/// The receiver of downloaded checkpoint parts.
+pub(crate) trait PartSink {
     /// Joins checkpoint parts into the state. Returns the reason if the replica rejected one.
     async fn join(&self, parts: Vec<BundlePart>) -> Result<Option<String>, CheckpointError>;
+}
+
+/// Collects the parts of a load, of which none may be joined before all have passed their checksum.
+#[derive(Default)]
+struct CollectedParts(Mutex<Vec<Part>>);
+
+impl PartSink for CollectedParts {
+    async fn join(&self, parts: Vec<BundlePart>) -> Result<Option<String>, CheckpointError> {
+        let parts = parts.into_iter().map(|BundlePart { key, chunk }| Part { key, chunk });
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(parts);
+        Ok(None)
+    }
+}
+
+/// Access to the state of the replica that is being checkpointed. Every call fails once the replica
+/// has discarded that state.
+pub(crate) trait ReplicaAccess: PartSink {
     /// Returns the subset of `writers` that have been folded.
     async fn retired(&self, writers: Vec<String>) -> Result<Vec<String>, CheckpointError>;
     /// Returns all parts of the state, and the keys of those changed since the last successful
@@ -92,17 +109,20 @@ impl ObjectCheckpoints {
         Self { objects, catalog: Mutex::default(), chain: Mutex::default() }
     }
 
-    /// Loads everything stored before this call, even while other replicas append and compact.
-    pub(crate) async fn load(&self, replica: &impl ReplicaAccess) -> Result<(), CheckpointError> {
+    /// Downloads everything stored before this call, even while other replicas append and compact.
+    /// The caller must join the parts before it saves or cleans up.
+    pub(crate) async fn load(&self) -> Result<Loaded, CheckpointError> {
+        let collected = CollectedParts::default();
         // A listing is not a snapshot: during a compaction it can miss both the old objects and
         // their replacement. The next listing includes the replacement, so two complete passes are
         // needed.
         let mut was_complete = false;
         for _ in 0..LISTINGS_MAX {
             let listing = self.list().await?;
-            let is_complete = self.read(&listing, replica).await?;
+            let is_complete = self.read(&listing, &collected).await?;
             if is_complete && was_complete {
-                return self.catalog().end_load(&listing);
+                let parts = collected.0.into_inner().unwrap_or_else(PoisonError::into_inner);
+                return Ok(Loaded { parts, broken: self.catalog().end_load(&listing) });
             }
             was_complete |= is_complete;
         }
@@ -170,9 +190,14 @@ impl ObjectCheckpoints {
         self.catalog().replaces_all = true;
     }
 
+    /// Lets the next compaction delete the corrupt objects, whose data the replica has recovered.
+    pub(crate) fn note_recovered(&self) {
+        self.catalog().note_recovered();
+    }
+
     /// Returns an error for each object that could not be loaded.
     pub(crate) fn unread(&self) -> Vec<CheckpointError> {
-        self.catalog().unread.values().map(CheckpointError::left).collect()
+        self.catalog().unread.values().map(|damage| CheckpointError(damage.problem.clone())).collect()
     }
 
     async fn merge(&self, claim: &str, replica: &impl ReplicaAccess) -> Result<(), CheckpointError> {
@@ -239,7 +264,7 @@ impl ObjectCheckpoints {
 
     /// Downloads and joins the listed objects that were not read before. Returns whether all of
     /// them still existed.
-    async fn read(&self, listing: &ObjectListing, replica: &impl ReplicaAccess) -> Result<bool, CheckpointError> {
+    async fn read(&self, listing: &ObjectListing, replica: &impl PartSink) -> Result<bool, CheckpointError> {
         let mut unknown = self.catalog().unknown(listing).into_iter().peekable();
         let mut is_complete = true;
         while unknown.peek().is_some() {
@@ -260,14 +285,10 @@ impl ObjectCheckpoints {
         Ok(is_complete)
     }
 
-    async fn join_object(
-        &self,
-        name: ObjectName,
-        body: Bytes,
-        replica: &impl ReplicaAccess,
-    ) -> Result<(), CheckpointError> {
-        let problem = match object::decode(body) {
-            None => "is corrupt, or was written by a newer version".to_owned(),
+    async fn join_object(&self, name: ObjectName, body: Bytes, replica: &impl PartSink) -> Result<(), CheckpointError> {
+        let location = || format!("{}/{name}", self.objects);
+        let damage = match object::decode(body) {
+            None => Damage::corrupt(location()),
             Some(parts) => {
                 self.catalog().note_read(&parts);
                 let writers = writers_of(&parts);
@@ -275,10 +296,10 @@ impl ObjectCheckpoints {
                     self.catalog().note_contained(name, writers);
                     return Ok(());
                 };
-                format!("cannot be used: {reason}")
+                Damage::unreadable(format!("{} cannot be used: {reason}", location()))
             }
         };
-        self.catalog().unread.insert(name, format!("{}/{name} {problem}", self.objects));
+        self.catalog().unread.insert(name, damage);
         Ok(())
     }
 

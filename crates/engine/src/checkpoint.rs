@@ -4,6 +4,7 @@
 mod directory;
 mod file;
 mod lock;
+mod permissions;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,14 +13,15 @@ use std::sync::{Mutex, PoisonError};
 use crate::broker::BoxFuture;
 use crate::contract::Part;
 
+pub use dayfly_common::storage::recovery::Damage;
 pub use directory::DirectoryStore;
 pub use lock::{DirectoryLock, first_name};
 
 /// A store of checkpoint parts by key. Loading joins the parts, so it is safe to mix parts from
 /// several replicas or to load outdated ones.
 pub trait CheckpointStore: Send + Sync {
-    /// Loads all parts. On an error, the replica starts empty and bootstraps from its peers.
-    /// Unreadable data is left in place.
+    /// Loads all parts. After an error or any damage, the replica runs only if a peer or the broker
+    /// log has the data.
     fn load(&self) -> BoxFuture<'_, Result<Loaded, CheckpointError>>;
 
     /// Stores parts with distinct keys, replacing earlier parts under those keys. After an error,
@@ -38,10 +40,13 @@ pub trait CheckpointStore: Send + Sync {
         Box::pin(async { Ok(()) })
     }
 
-    /// Records that the replica rejected a loaded part, perhaps because a newer version wrote it,
-    /// and returns the error to report. A persistent store must never overwrite that part.
-    fn refused(&self, part: &Part, reason: &str) -> CheckpointError {
-        CheckpointError(format!("part {}: {reason}", part.key))
+    /// Records that the replica has the data of the latest load, including the damaged data. The
+    /// next save may then replace corrupt parts.
+    fn note_recovered(&self) {}
+
+    /// Returns the name by which a user finds a loaded part.
+    fn name_of(&self, part: &Part) -> String {
+        format!("part {}", part.key)
     }
 }
 
@@ -50,8 +55,8 @@ pub trait CheckpointStore: Send + Sync {
 pub struct Loaded {
     /// The parts that were read intact.
     pub parts: Vec<Part>,
-    /// An error for each part that could not be read.
-    pub broken: Vec<CheckpointError>,
+    /// The parts that are corrupt or could not be read.
+    pub broken: Vec<Damage>,
 }
 
 /// An error from reading or writing a checkpoint store. The message is for users and includes the
@@ -60,10 +65,9 @@ pub struct Loaded {
 #[error("stored state: {0}")]
 pub struct CheckpointError(pub String);
 
-impl CheckpointError {
-    /// Creates the error for a file or directory that could not be loaded and was left in place.
-    pub fn left(what: impl std::fmt::Display) -> Self {
-        Self(format!("{what}. It was left in place and will be read again at the next start"))
+impl From<CheckpointError> for Damage {
+    fn from(error: CheckpointError) -> Self {
+        Self::unreadable(error.0)
     }
 }
 

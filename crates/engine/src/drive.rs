@@ -508,8 +508,13 @@ impl EventLoop {
         }
     }
 
+    async fn next_task(&mut self) -> Result<Option<Task<native::Native>>, LoopExit> {
+        self.storage.finish_recovery(&mut self.component).await?;
+        Ok(self.component.driver.next(self.component.clock.now()))
+    }
+
     async fn run_driver_tasks(&mut self) -> Result<(), LoopExit> {
-        while let Some(task) = self.component.driver.next(self.component.clock.now()) {
+        while let Some(task) = self.next_task().await? {
             self.run_actions().await;
             match task {
                 Task::Wake(until_ms) => {

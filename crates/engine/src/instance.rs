@@ -3,6 +3,7 @@
 
 mod bucket;
 mod pipeline;
+mod recovery;
 
 use std::fmt;
 
@@ -548,6 +549,6 @@ pub fn default_config(cluster: &str) -> Config {
         store_bytes: defaults.store_bytes,
         combine_above: defaults.combine_above,
         combine_ms: defaults.combine_ms,
-        log_bytes: defaults.log_bytes,
+        log_bytes: defaults.durability.log_bytes,
     }
 }

@@ -88,7 +88,7 @@ pub use bucket_counts::BucketCounts;
 pub use bus::{Bus, BusConfig, BusLink, BusStats, Faults};
 pub use calls::{Call, CallReply, Calls};
 pub use checkpoint::{
-    CheckpointError, CheckpointStore, DirectoryLock, DirectoryStore, Loaded, MemoryStore, first_name,
+    CheckpointError, CheckpointStore, Damage, DirectoryLock, DirectoryStore, Loaded, MemoryStore, first_name,
 };
 #[allow(deprecated, reason = "these are the deprecated aliases")]
 pub use compat::{Chance, DirectoryVault, FolderLock, LEAVE_PATIENCE, MemoryVault, Vault, VaultError, usual_config};

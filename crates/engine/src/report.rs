@@ -96,8 +96,11 @@ pub struct Report {
     /// Whether the checkpoint held the whole state when the replica last froze or left. Always
     /// `false` without a checkpoint store.
     pub stored_whole: bool,
-    /// Errors for stored data that could not be loaded or compacted. That data was left in place.
+    /// Errors for stored data that could not be loaded or compacted.
     pub unread: Arc<[CheckpointError]>,
+    /// Whether the stored state is damaged, and the bootstrap has yet to make up for it. If it does
+    /// not, the replica stops.
+    pub recovering: bool,
     /// The result of the last save, or `None` before the first. After a failure, writes since the
     /// last successful save exist only in the memory of this replica and its peers.
     pub stored: Option<Result<(), CheckpointError>>,

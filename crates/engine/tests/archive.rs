@@ -125,6 +125,10 @@ async fn start(store: &Arc<FakeObjectStore>) -> Replica {
 }
 
 async fn start_with(store: &Arc<FakeObjectStore>, change: impl FnOnce(&mut ReplicaOptions)) -> Replica {
+    start_on(&Arc::new(Bus::new(BusConfig::default())), store, change).await
+}
+
+async fn start_on(bus: &Arc<Bus>, store: &Arc<FakeObjectStore>, change: impl FnOnce(&mut ReplicaOptions)) -> Replica {
     static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
         Runtime::new(&guest::replica_component(), Limits { instances: 64, ..Limits::default() }).expect("it compiles")
     });
@@ -132,7 +136,7 @@ async fn start_with(store: &Arc<FakeObjectStore>, change: impl FnOnce(&mut Repli
     options.objects = Some(store.clone());
     (options.confirm, options.save_every_ms) = (Confirm::Stored, 10);
     change(&mut options);
-    Replica::start(&RUNTIME, Arc::new(Bus::new(BusConfig::default())), SystemWorld, options).await.expect("it starts")
+    Replica::start(&RUNTIME, bus.clone(), SystemWorld, options).await.expect("it starts")
 }
 
 fn request(method: &str, path: &str, body: String) -> Request {
@@ -344,23 +348,42 @@ async fn long_freeze_during_compaction_loses_nothing() {
     assert_eq!(stored_visits(&store).await, Some(4));
 }
 
-#[tokio::test]
-async fn corrupt_object_is_reported_and_kept() {
-    let store = Arc::new(FakeObjectStore::default());
-    assert_eq!(increment(&start(&store).await).await, 200);
-    let (key, intact) = store.state().content.pop_first().expect("it is stored");
-    let others = Content::from([(key.clone(), intact.slice(..intact.len() - 1)), ("notes".to_owned(), intact.clone())]);
-    let ended = start(&FakeObjectStore::of(others.clone())).await.ended().await.to_string();
-    assert!(ended.contains(&format!("{key} is corrupt")), "{ended}");
+/// Stores a small counter beside a large value, and damages the counter's object. Returns its key.
+async fn damage_small_object(store: &Arc<FakeObjectStore>) -> String {
+    assert_eq!(overwrite(&start(store).await).await, 200);
+    let before = store.state().content.clone();
+    let writer = start_with(store, |options| options.save_every_ms = 0).await;
+    assert_eq!(increment(&writer).await, 200);
+    writer.kill();
+    let mut state = store.state();
+    let (key, object) = state.content.iter_mut().find(|(key, _)| !before.contains_key(*key)).expect("it is stored");
+    object.truncate(object.len() - 1);
+    key.clone()
+}
 
-    assert_eq!(overwrite(&start(&store).await).await, 200);
-    store.state().content.extend(others);
+#[tokio::test]
+async fn corrupt_object_stops_a_lone_replica_and_is_kept() {
+    let store = Arc::new(FakeObjectStore::default());
+    let key = damage_small_object(&store).await;
     let replica = start(&store).await;
-    assert_eq!(overwrite(&replica).await, 200);
-    assert!(replica.report().unread[0].0.contains(&key));
-    replica.leave().await;
-    assert_eq!(store.state().content.len(), 3, "the rest is merged");
-    assert!(store.state().content.insert(key, intact).is_some());
+    assert_eq!(visits(&replica).await, None);
+    let ended = replica.ended().await.to_string();
+    assert!(ended.contains(&format!("{key} is corrupt")), "{ended}");
+    assert!(store.state().content.contains_key(&key));
+}
+
+#[tokio::test]
+async fn corrupt_object_is_replaced_with_the_data_of_a_peer() {
+    let (store, bus) = (Arc::new(FakeObjectStore::default()), Arc::new(Bus::new(BusConfig::default())));
+    let peer = start_on(&bus, &store, |options| options.save_every_ms = 0).await;
+    assert_eq!(increment(&peer).await, 200);
+    store.state().content.values_mut().for_each(|object| object.truncate(object.len() - 1));
+    let damaged = store.state().content.clone();
+    let replica = start_on(&bus, &store, |options| options.config = guest::config("c", "b")).await;
+    replica.watch().wait_for(|report| report.complete).await.expect("it recovers");
+    assert_eq!(visits(&replica).await, Some(1));
+    assert!(replica.leave().await);
+    assert!(!store.state().content.keys().any(|key| damaged.contains_key(key)));
     assert_eq!(stored_visits(&store).await, Some(1));
 }
 

@@ -84,7 +84,7 @@ async fn corrupt_part_is_kept_and_loads_once_restored() {
         let loaded = checkpoints.load().await.expect("the others load");
         assert_eq!(loaded.parts, [part("good", b"sound")], "{bytes:?}");
         let [error] = &loaded.broken[..] else { panic!("{:?}", loaded.broken) };
-        assert!(error.to_string().contains(path.to_str().expect("it is text")), "{error}");
+        assert!(error.problem.contains(path.to_str().expect("it is text")), "{error:?}");
         checkpoints.store(vec![part("bad", &bytes)]).await.expect("it stores beside it");
         assert_eq!(fs::read(&path).expect("it is where it was"), bytes);
         assert_eq!(file_names(&directory), ["bad--1.part", "bad.part", "good.part", "lock"]);
@@ -252,10 +252,7 @@ async fn saves_survive_kill_and_lock_excludes_other_processes() {
         let lines = BufReader::new(saver.0.stdout.take().expect("it is piped")).lines();
         let mut versions = lines.filter_map(|line| line.ok()?.split_once("stored ")?.1.parse::<u64>().ok());
         stored = versions.next().expect("it stores something").max(stored);
-        let error = DirectoryStore::open(&directory).expect_err("the other process has it");
-        let text = error.to_string();
-        let holder = format!("{} is in use by process {}", directory.display(), saver.0.id());
-        assert!(text.contains(&holder), "{text}");
+        assert!(DirectoryStore::try_open(&directory).expect("it exists").is_none(), "the other process has it");
         std::thread::sleep(Duration::from_micros(rng.below(30_000)));
         drop(saver);
         stored = versions.last().unwrap_or(stored).max(stored);
@@ -408,7 +405,7 @@ async fn failed_saves_are_reported_and_retried_with_backoff() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rejected_part_is_reported_and_kept() {
+async fn rejected_part_stops_the_replica_and_is_kept() {
     let directory = test_directory("refused");
     let checkpoints = DirectoryStore::open(&directory).expect("it opens");
     checkpoints.store(vec![part("feed-0", b"of a later version")]).await.expect("it stores");
@@ -418,12 +415,8 @@ async fn rejected_part_is_reported_and_kept() {
     let bus = Arc::new(Bus::new(BusConfig::default()));
     let runtime = runtime.expect("it compiles");
     let replica = Replica::start(&runtime, bus, SystemWorld, options(&checkpoints)).await.expect("it starts");
-    assert!(call(&replica, "POST", r#"{"increment":1}"#).await.starts_with("200"));
-    let unread = replica.report().unread;
-    assert_eq!(unread.len(), 1, "{unread:?}");
-    assert!(unread[0].0.contains(path.to_str().expect("it is text")), "{unread:?}");
-    assert!(replica.leave().await);
-    checkpoints.store(vec![part("feed-0", b"another")]).await.expect("it stores");
+    let ended = replica.ended().await.to_string();
+    assert!(ended.contains(&format!("{} cannot be used", path.display())), "{ended}");
     assert_eq!(fs::read(&path).expect("it is where it was"), written);
 }
 

@@ -3,7 +3,8 @@
 //! Replica names restart with each run, so a name does not identify a successor. Instead, the next
 //! replica to start adopts every subdirectory that an earlier run or a dead replica abandoned. It
 //! loads and joins their parts, and deletes them only once its own subdirectory holds the merged
-//! state. If it dies first, the next replica adopts them. Unreadable files are never deleted.
+//! state. If it dies first, the next replica adopts them. A damaged file is deleted only once
+//! its data has been recovered.
 //!
 //! Users may add other subdirectories. Those without checkpoints are ignored, and a copy of a
 //! replica's directory is loaded once and left in place.
@@ -16,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use dayfly_common::settings::is_name;
 use dayfly_engine::broker::BoxFuture;
 use dayfly_engine::contract::Part;
-use dayfly_engine::{CheckpointError, CheckpointStore, DirectoryLock, DirectoryStore, Loaded, first_name};
+use dayfly_engine::{CheckpointError, CheckpointStore, Damage, DirectoryLock, DirectoryStore, Loaded, first_name};
 use tracing::{info, warn};
 
 /// Separates the replica name from a unique suffix when a stopped replica's directory is renamed
@@ -40,8 +41,8 @@ impl ClusterDataDirectory {
     /// Creates and locks the directory, and checks that it is writable.
     ///
     /// # Errors
-    /// Fails if another process uses the directory or a subdirectory, if it is not writable, or if
-    /// it is the data directory of a single replica.
+    /// Fails if another process keeps using the directory or a subdirectory, if it is not writable,
+    /// or if it is the data directory of a single replica.
     pub fn open(root: impl Into<PathBuf>) -> Result<Self, CheckpointError> {
         let root = root.into();
         if DirectoryStore::has_parts(&root) && replicas_in(&root).is_ok_and(|directories| directories.is_empty()) {
@@ -57,8 +58,7 @@ impl ClusterDataDirectory {
         let data_directory = Self { lock, adoption: Mutex::default() };
         for path in replicas_in(data_directory.lock.path())? {
             // `dayfly node` and older versions lock only a replica's subdirectory, so check each
-            // one. If a subdirectory is locked, call `take` to get an error that names the lock's
-            // owner.
+            // one. If a subdirectory is locked, call `take` to wait for its owner.
             if let Ok(None) = DirectoryLock::try_take(&path) {
                 DirectoryLock::take(path)?;
             }
@@ -79,10 +79,10 @@ impl ClusterDataDirectory {
                 };
                 match taken {
                     Ok(checkpoint_store) => of.extend(checkpoint_store),
-                    Err(error) => directories.unread.push(CheckpointError::left(error.0)),
+                    Err(error) => directories.unread.push(error.into()),
                 }
             }),
-            Err(error) => directories.unread.push(CheckpointError::left(error.0)),
+            Err(error) => directories.unread.push(error.into()),
         }
         for checkpoint_store in &directories.copies {
             info!(
@@ -116,14 +116,12 @@ impl ClusterDataDirectory {
 
     /// Opens the replica's own subdirectory, falling back to a unique name if `name` is unusable.
     fn own(&self, name: &str) -> Result<DirectoryStore, CheckpointError> {
-        DirectoryStore::open(self.lock.path().join(name)).or_else(|error| {
-            let other = self.unused_path(name);
-            DirectoryStore::open(&other).map_err(|_| {
-                // Remove the empty directory that the failed open may have created.
-                let _ = fs::remove_dir(other);
-                error
-            })
-        })
+        if let Ok(Some(own)) = DirectoryStore::try_open(&self.lock.path().join(name)) {
+            return Ok(own);
+        }
+        let other = self.unused_path(name);
+        // Remove the empty directory that a failed open may have created.
+        DirectoryStore::open(&other).inspect_err(|_| drop(fs::remove_dir(&other)))
     }
 
     /// Returns an unused subdirectory path derived from the replica name.
@@ -139,12 +137,14 @@ impl ClusterDataDirectory {
     }
 }
 
-/// Lists the subdirectories of `root` that contain checkpoints.
+/// Lists the subdirectories of `root` that contain checkpoints, or that are named like a replica's
+/// and cannot be read.
 pub fn replicas_in(root: &Path) -> Result<Vec<PathBuf>, CheckpointError> {
     let entries = fs::read_dir(root).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let entries = entries.map_err(|error| CheckpointError(format!("{} cannot be read: {error}", root.display())))?;
     let directories = entries.iter().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-    Ok(directories.map(fs::DirEntry::path).filter(|path| DirectoryStore::is_at(path)).collect())
+    let is_hidden = |path: &Path| fs::read_dir(path).is_err() && path.exists() && original_owner(path).is_some();
+    Ok(directories.map(fs::DirEntry::path).filter(|path| DirectoryStore::is_at(path) || is_hidden(path)).collect())
 }
 
 /// Returns the name of the replica that created a directory, or `None` if a user made the directory
@@ -188,7 +188,7 @@ struct AdoptedDirectories {
     /// cleared after the first save.
     copies: Vec<DirectoryStore>,
     /// The errors for stopped replicas' directories, or copies of them, that could not be opened.
-    unread: Vec<CheckpointError>,
+    unread: Vec<Damage>,
 }
 
 impl AdoptingStore {
@@ -215,20 +215,10 @@ impl AdoptingStore {
 impl CheckpointStore for AdoptingStore {
     fn load(&self) -> BoxFuture<'_, Result<Loaded, CheckpointError>> {
         Box::pin(async move {
-            let mut loaded = Loaded { parts: Vec::new(), broken: locked(&self.directories).unread.clone() };
-            for checkpoint_store in self.all_stores() {
-                match checkpoint_store.load().await {
-                    Ok(Loaded { parts, broken }) => {
-                        loaded.broken.extend(broken);
-                        // Replicas of one cluster store mostly identical parts, so deduplicate as
-                        // we go.
-                        loaded.parts.extend(parts);
-                        loaded.parts.sort_unstable_by(|a, b| (&a.key, &a.chunk).cmp(&(&b.key, &b.chunk)));
-                        loaded.parts.dedup();
-                    }
-                    Err(error) => loaded.broken.push(CheckpointError::left(error.0)),
-                }
-            }
+            let stores = self.all_stores();
+            let loading = tokio::task::spawn_blocking(move || DirectoryStore::load_all(&stores));
+            let mut loaded = loading.await.map_err(|_| CheckpointError("the process is shutting down".to_owned()))?;
+            loaded.broken.extend_from_slice(&locked(&self.directories).unread);
             Ok(loaded)
         })
     }
@@ -265,11 +255,14 @@ impl CheckpointStore for AdoptingStore {
         Box::pin(async move { self.own().await?.remove(keys).await })
     }
 
-    fn refused(&self, part: &Part, reason: &str) -> CheckpointError {
-        let kept: Vec<PathBuf> =
-            self.all_stores().iter().filter_map(|checkpoint_store| checkpoint_store.keep(part)).collect();
-        let path = kept.first().map_or(self.data_directory.lock.path(), PathBuf::as_path);
-        CheckpointError::left(format_args!("{} cannot be used: {reason}", path.display()))
+    fn note_recovered(&self) {
+        let AdoptedDirectories { own, adopted, .. } = locked(&self.directories).clone();
+        own.iter().chain(&adopted).for_each(CheckpointStore::note_recovered);
+    }
+
+    fn name_of(&self, part: &Part) -> String {
+        let path = self.all_stores().iter().find_map(|checkpoint_store| checkpoint_store.path_of(part));
+        path.as_deref().unwrap_or(self.data_directory.lock.path()).display().to_string()
     }
 }
 
@@ -342,7 +335,7 @@ mod tests {
             let loaded = store.load().await.expect("it can be read");
             assert_eq!(keys(&loaded), ["y"]);
             let [error] = &loaded.broken[..] else { panic!("{:?}", loaded.broken) };
-            assert!(error.0.contains(adopted.to_str().expect("UTF-8")), "{error}");
+            assert!(error.problem.contains(adopted.to_str().expect("UTF-8")), "{error:?}");
             store.store(loaded.parts).await.expect("it can be written");
             assert_eq!(names(&adopted), ["lock", "x.part"]);
         }
@@ -422,7 +415,7 @@ mod tests {
 
         // Simulate an older version, which locks only the subdirectories.
         let used = DirectoryStore::open(directory.join("a-1")).expect("it can be made");
-        let error = ClusterDataDirectory::open(&*directory).expect_err("it is in use").to_string();
+        let error = ClusterDataDirectory::open(&*directory).expect_err("it stays in use").to_string();
         assert!(error.contains(&format!("a-1 is in use by process {}", std::process::id())), "{error}");
         drop(used);
         ClusterDataDirectory::open(&*directory).expect("it is free");

@@ -88,6 +88,8 @@ impl LocalPlatform {
 
     async fn await_founder(&self, founder: &Replica) -> Result<(), StartError> {
         if self.settings.stores() {
+            // Without the stored state, the other replicas would found an empty database.
+            let _ = founder.watch().wait_for(|it| !it.recovering || matches!(it.phase, Phase::Ended(_))).await;
             self.await_bootstrap(std::slice::from_ref(founder)).await;
         }
         match founder.report().phase {

@@ -33,6 +33,7 @@ mod message;
 mod mode;
 mod on_demand;
 mod private;
+mod recovery;
 mod requests;
 mod resident;
 mod routes;

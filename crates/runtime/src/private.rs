@@ -25,11 +25,12 @@ impl HostRuntime {
     }
 
     fn finish_private_load(&mut self, loaded: Result<LoadedValues, String>) {
-        let is_empty = loaded.as_ref().is_ok_and(|it| it.parts.is_empty() && it.deltas.is_empty());
-        if is_empty && self.lifecycle.pending_start.is_some() {
+        let is_empty = loaded.as_ref().is_ok_and(|it| it.chunks().next().is_none() && it.broken.is_empty());
+        let is_damaged = loaded.as_ref().is_ok_and(|it| !it.broken.is_empty());
+        if (is_empty || is_damaged) && self.lifecycle.pending_start.is_some() {
             return self.abandon_start_without_broker();
         }
-        if !is_empty && self.settings.shared.log_bytes > 0 {
+        if !is_empty && self.settings.shared.durability.log_bytes > 0 {
             self.driver.doubt_log();
         }
         if let Err(reason) = self.finish_load(loaded) {

@@ -73,7 +73,7 @@ impl HostRuntime {
             let has_started = self.lifecycle.pending_start.take().is_none();
             return if has_started { self.stop(Some(reason)) } else { self.abandon_start(&reason) };
         }
-        let Some(store) = self.storage.shared() else { return };
+        let Some(store) = self.storage.shared().filter(|store| store.saves.recovering.is_none()) else { return };
         let checkpoints = Rc::clone(&store.saves.checkpoints);
         if self.driver.wakes() == 0 {
             // No checkpoint replaces the deltas here, so none needs their changes.
@@ -100,8 +100,12 @@ impl HostRuntime {
     }
 
     /// Joins what other instances have stored, such as writes that they could not publish.
-    fn merge_reread(&mut self, LoadedValues { parts, deltas, writes, .. }: LoadedValues) {
-        let Some(checkpoints) = self.storage.saves().map(|saves| Rc::clone(&saves.checkpoints)) else { return };
+    fn merge_reread(&mut self, loaded: LoadedValues) {
+        let Some(saves) = self.storage.saves_mut() else { return };
+        if let Some(unloaded) = &mut saves.recovering {
+            return unloaded.extend(loaded);
+        }
+        let (checkpoints, LoadedValues { parts, deltas, writes, .. }) = (Rc::clone(&saves.checkpoints), loaded);
         if parts.is_empty() && deltas.is_empty() && writes.is_empty() {
             return;
         }
@@ -109,7 +113,7 @@ impl HostRuntime {
             shared_store::note_part(chunk);
             match checkpoint::load(chunk) {
                 Ok(effects) => self.take(effects),
-                // Every instance logs the rejected chunks when it starts.
+                // The next instance to start reports the rejected chunk.
                 Err(_) => checkpoints.preserve(key),
             }
         }

@@ -2,7 +2,7 @@
 //! `dayfly_common::storage` defines the layout and its compaction.
 
 use dayfly_common::http::HostError;
-use dayfly_common::storage::LoadedValues;
+use dayfly_common::storage::{LoadedValues, recovery};
 use dayfly_driver::Disclosure;
 use serde_json::json;
 
@@ -11,7 +11,7 @@ use crate::message::PlainResponse;
 use crate::replica::types::Frame;
 use crate::replica::{access, checkpoint, journal};
 use crate::runtime::{HostRuntime, PendingOperation};
-use crate::state::saves::{Checkpoints, FinishedSave, HeldOutput, LoadProgress, SaveKind};
+use crate::state::saves::{FinishedSave, HeldOutput, LoadProgress, SaveKind};
 use crate::state::storage::Storage;
 use crate::wit::Outcome;
 
@@ -21,6 +21,7 @@ impl HostRuntime {
     /// Starts or continues the store's jobs. Returns whether one has finished.
     pub(crate) fn advance_storage(&mut self) -> bool {
         self.announce_load();
+        let has_recovered = self.advance_recovery();
         let has_finished = match self.storage {
             Storage::None => false,
             Storage::Private(_) => self.advance_private_store(),
@@ -29,7 +30,7 @@ impl HostRuntime {
         for (command, slot) in self.storage.saves().map(|saves| saves.client.take_commands()).unwrap_or_default() {
             self.begin_operation(PendingOperation::Store(slot), command);
         }
-        has_finished
+        has_recovered || has_finished
     }
 
     /// Publishes frames in order.
@@ -78,25 +79,26 @@ impl HostRuntime {
     /// Merges the stored state, after starting the replica if its start has waited for the load.
     pub(crate) fn finish_load(&mut self, loaded: Result<LoadedValues, String>) -> Result<(), String> {
         let Some(saves) = self.storage.saves() else { return Ok(()) };
-        let (name, checkpoints) = (saves.name, saves.checkpoints.clone());
+        let name = saves.name;
         let describe = |reason| format!("cannot load the state from {name}: {reason}");
         let loaded = loaded.map_err(describe)?;
         if let Some(bootstrap_ms) = self.lifecycle.pending_start.take() {
             self.start_replica(bootstrap_ms)?;
         }
-        self.merge(&checkpoints, loaded).map_err(describe)
+        if loaded.broken.is_empty() {
+            return self.merge(loaded).map_err(describe);
+        }
+        self.begin_recovery(loaded);
+        Ok(())
     }
 
-    fn merge(&mut self, checkpoints: &Checkpoints, loaded: LoadedValues) -> Result<(), String> {
-        let LoadedValues { parts, deltas, writes, broken } = loaded;
-        for key in broken {
-            self.log("warn", format!("skipped the stored value {key}, which is corrupt"));
-        }
-        self.load_chunks(checkpoints, parts)?;
+    pub(crate) fn merge(&mut self, LoadedValues { parts, deltas, writes, .. }: LoadedValues) -> Result<(), String> {
+        let Some(checkpoints) = self.storage.saves().map(|saves| saves.checkpoints.clone()) else { return Ok(()) };
+        self.load_chunks(parts)?;
         // A replica that is already running may have unsaved changes, so it saves everything.
         let is_new = self.driver.wakes() == 0;
         checkpoints.note_version(if is_new { checkpoint::save(u64::MAX).version } else { 0 });
-        self.load_chunks(checkpoints, deltas)?;
+        self.load_chunks(deltas)?;
         clock::advance();
         if !writes.is_empty() {
             self.take(checkpoint::replay(&writes, false));
@@ -112,15 +114,14 @@ impl HostRuntime {
         Ok(())
     }
 
-    fn load_chunks(&mut self, checkpoints: &Checkpoints, chunks: Vec<(String, Vec<u8>)>) -> Result<(), String> {
+    fn load_chunks(&mut self, chunks: Vec<(String, Vec<u8>)>) -> Result<(), String> {
         for (key, chunk) in chunks {
             match checkpoint::load(&chunk) {
                 Ok(effects) => self.take(effects),
                 Err(reason) => {
-                    // A missing cluster key is fatal, unlike corruption.
+                    // A missing cluster key is the clearer error.
                     access::needs_resealing()?;
-                    checkpoints.preserve(&key);
-                    self.log("warn", format!("skipped part of the stored value {key}: {reason}"));
+                    return Err(recovery::rejected(self.value_name(&key), &reason));
                 }
             }
         }

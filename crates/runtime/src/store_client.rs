@@ -29,7 +29,7 @@ impl StoreClient {
     }
 
     /// Returns the name under which a key is stored. Windows does not allow colons in file names.
-    fn stored_name(&self, key: &str) -> String {
+    pub fn stored_name(&self, key: &str) -> String {
         if self.file_prefix.is_some() { key.replace(':', "+") } else { key.to_owned() }
     }
 

@@ -105,7 +105,7 @@ impl HostRuntime {
     }
 
     pub(crate) fn can_run_tasks(&self) -> bool {
-        self.lifecycle.phase == RuntimePhase::Running && !self.storage.blocks_driver()
+        self.lifecycle.phase == RuntimePhase::Running && !self.storage.blocks_driver() && !self.is_recovery_due()
     }
 
     /// Returns whether the replica is awake and has caught up with its inbox.

@@ -49,8 +49,22 @@ impl Replica {
     /// Returns whether the checkpoint part with this key belongs to a folded writer and can be
     /// deleted.
     pub fn is_part_retired(&self, key: &str) -> bool {
-        let writer = key.split('-').next().and_then(|id| u128::from_str_radix(id, 16).ok());
-        writer.is_some_and(|writer| self.node.store.is_retired(WriterId(writer)))
+        writer_of(key).is_some_and(|writer| self.node.store.is_retired(writer))
+    }
+
+    /// Returns whether the state has writes of the writer in a part's key, or else of any writer.
+    pub fn has_writer(&self, key: Option<&str>) -> bool {
+        let store = &self.node.store;
+        match key.and_then(writer_of) {
+            Some(writer) => store.seen(writer).is_some() || store.is_retired(writer),
+            None => store.writer_count() > 0,
+        }
+    }
+
+    /// Returns whether the state has seen every dot of a checkpoint part.
+    pub fn has_seen_part(&self, part: &[u8]) -> bool {
+        let Ok(chunk) = self.decode_part(part) else { return false };
+        self.node.store.has_seen_all(&chunk.parts.into_iter().map(|part| (part.writer, part.context)).collect())
     }
 
     /// Sets the hosts that trigger webhooks may call.
@@ -147,4 +161,9 @@ impl Replica {
     pub fn seal_part(&self, chunk: Vec<u8>, turn: &mut Turn<'_>) -> Vec<u8> {
         self.sealing.seal_part(chunk, turn)
     }
+}
+
+/// Returns the writer in the key of a checkpoint part.
+fn writer_of(key: &str) -> Option<WriterId> {
+    u128::from_str_radix(key.split('-').next()?, 16).ok().map(WriterId)
 }

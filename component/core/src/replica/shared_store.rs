@@ -104,7 +104,7 @@ impl Replica {
         Scanned { parts, next: None }
     }
 
-    fn decode_part(&self, part: &[u8]) -> Result<Chunk, CodecError> {
+    pub(super) fn decode_part(&self, part: &[u8]) -> Result<Chunk, CodecError> {
         let plain = self.sealing.peek(&self.node, part, SealDestination::Storage);
         Chunk::decode(&plain.ok_or(CodecError::Malformed("cannot decrypt"))?)
     }

@@ -94,9 +94,9 @@ impl StoreKeys {
     }
 }
 
-/// Returns the end of a `state` key, which begins with the stamp of its value.
+/// Returns the end of a key, which begins with the stamp of its value.
 pub(super) fn stamp(key: &str) -> &str {
-    key.rsplit([':', '_']).next().unwrap_or_default()
+    key.rsplit([':', '/', '_']).next().unwrap_or_default()
 }
 
 /// Returns the size of a merged delta, or `None` for any other key.

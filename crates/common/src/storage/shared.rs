@@ -137,7 +137,7 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
             Err(start) => return Ok(start),
             Ok(_) => {}
         }
-        let lock = self.keys.lock(now_ms, &self.fresh_stamp());
+        let lock = self.keys.lock(now_ms, &self.fresh_stamp(&[]));
         self.values.set(&lock, Vec::new()).await?;
         let listed = self.list_and_forget().await?;
         let is_contended = self.locks(&listed).any(|(key, at_ms)| *key != lock && at_ms.abs_diff(now_ms) < LOCK_MS);
@@ -334,26 +334,27 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         let parts = vec![BundlePart::of_merged_delta(source.merge(&chunks.concat())?)];
         let (known, mut bytes) = (KnownValue::of_delta(&parts), Vec::new());
         bundle::encode_whole(&mut bytes, parts);
-        let value = OutputValue { key: self.keys.merged_delta(&self.fresh_stamp(), bytes.len()), bytes, known };
+        let value = OutputValue { key: self.keys.merged_delta(&self.fresh_stamp(&bytes), bytes.len()), bytes, known };
         Ok(StepOutput { values: vec![value], replaced, ends_pass: false })
     }
 
     fn build_first_step(&self, source: &mut impl CompactionSource) -> StepOutput {
-        // The id ends with the size of the state, for `check_outdated`.
-        let pass = format!("{}-{}", self.fresh_stamp(), source.state_bytes());
-        let scanned = source.scan(None, BUNDLE_BYTES_MAX);
         let replaced: Vec<String> = self.known.borrow().keys().cloned().collect();
+        let bytes = encode_plan(&replaced);
+        // The id ends with the size of the state, for `check_outdated`.
+        let pass = format!("{}-{}", self.fresh_stamp(&bytes), source.state_bytes());
+        let scanned = source.scan(None, BUNDLE_BYTES_MAX);
         if scanned.next.is_none() {
             return StepOutput { values: vec![self.step_value(&pass, scanned)], replaced, ends_pass: true };
         }
-        let plan = plan_value(self.keys.plan(&pass), replaced);
+        let plan = OutputValue { key: self.keys.plan(&pass), known: KnownValue::of_plan(&bytes), bytes };
         StepOutput { values: vec![plan, self.step_value(&pass, scanned)], ..StepOutput::default() }
     }
 
     fn step_value(&self, pass: &str, ScannedParts { parts, next }: ScannedParts) -> OutputValue {
         let (known, mut bytes) = (KnownValue::of_checkpoint(&parts), Vec::new());
         bundle::encode_whole(&mut bytes, parts);
-        OutputValue { key: self.keys.step(pass, next.as_deref(), &self.fresh_stamp()), bytes, known }
+        OutputValue { key: self.keys.step(pass, next.as_deref(), &self.fresh_stamp(&bytes)), bytes, known }
     }
 
     /// Returns the deletions that end a pass.
@@ -366,12 +367,12 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
 }
 
 /// Encodes a plan as one key per line. Keys beyond the size of a value are left to a later pass.
-fn plan_value(key: String, replaced: Vec<String>) -> OutputValue {
+fn encode_plan(replaced: &[String]) -> Vec<u8> {
     let mut text = String::new();
     for replaced in replaced {
         if text.len() + replaced.len() < BUNDLE_BYTES_MAX {
-            text.extend([&replaced, "\n"]);
+            text.extend([replaced, "\n"]);
         }
     }
-    OutputValue { key, known: KnownValue::of_plan(text.as_bytes()), bytes: text.into_bytes() }
+    text.into_bytes()
 }

@@ -1,8 +1,28 @@
-//! The stamps that identify stored values: an instance id, and a counter in hexadecimal.
+//! The stamps that identify stored values: `INSTANCE-COUNTER-crcCHECKSUM`, all in hexadecimal.
+//!
+//! The checksum is the value's CRC-32. Versions before 0.4 omit and ignore it. It is part of the
+//! key, so that they can read the value, and so that no damage to a value can hide its checksum.
 
 use std::collections::BTreeMap;
 
 use super::keys;
+
+const CHECKSUM_MARK: &str = "-crc";
+const CHECKSUM_DIGITS: usize = 8;
+
+/// Returns the stamp of a value.
+pub(super) fn of_value(instance: &str, counter: u64, value: &[u8]) -> String {
+    format!("{instance}-{counter:x}{CHECKSUM_MARK}{}", checksum(value))
+}
+
+/// Returns whether a value matches the checksum in its key, or the key has none.
+pub(super) fn is_intact(key: &str, value: &[u8]) -> bool {
+    keys::stamp(key).split_once(CHECKSUM_MARK).is_none_or(|(_, rest)| rest.starts_with(&checksum(value)))
+}
+
+fn checksum(value: &[u8]) -> String {
+    format!("{:0CHECKSUM_DIGITS$x}", crc32fast::hash(value))
+}
 
 /// The part of a delta's key that identifies it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use super::*;
 type Checkpoints = KeyValueCheckpoints<MockKeyValueStore>;
 
 /// A replica's state, whose scan returns at most `step_dots` dots at a time.
-struct ModelReplica {
-    dots: Dots,
+pub(super) struct ModelReplica {
+    pub(super) dots: Dots,
     step_dots: usize,
 }
 
@@ -44,11 +44,15 @@ impl CompactionSource for ModelReplica {
     }
 }
 
-fn working_store() -> MockKeyValueStore {
+pub(super) fn working_store() -> MockKeyValueStore {
     MockKeyValueStore { values: Rc::default(), rng: Rc::new(RefCell::new(Rng::new(1))), fails: false }
 }
 
-async fn start(store: &MockKeyValueStore, name: &str, step_dots: usize) -> Result<(Checkpoints, ModelReplica), String> {
+pub(super) async fn start(
+    store: &MockKeyValueStore,
+    name: &str,
+    step_dots: usize,
+) -> Result<(Checkpoints, ModelReplica), String> {
     let (checkpoints, mut replica) =
         (KeyValueCheckpoints::new(store.clone(), "c", name), ModelReplica { dots: Dots::new(), step_dots });
     replica.merge_loaded(&checkpoints.load().await?);
@@ -56,7 +60,7 @@ async fn start(store: &MockKeyValueStore, name: &str, step_dots: usize) -> Resul
 }
 
 /// Takes a step if one is due, and returns whether it stored one.
-async fn step(checkpoints: &Checkpoints, replica: &mut ModelReplica, now_ms: u64) -> Result<bool, String> {
+pub(super) async fn step(checkpoints: &Checkpoints, replica: &mut ModelReplica, now_ms: u64) -> Result<bool, String> {
     while checkpoints.wants_step() {
         match checkpoints.begin_step(now_ms).await? {
             StepStart::Idle | StepStart::Busy => break,

@@ -7,7 +7,7 @@ use dayfly_common::storage::BundlePart;
 use dayfly_common::storage::compaction::{Blob, Compaction, LiveState, Rewrite, Tuning, Writers};
 
 use super::object::{self, ObjectName};
-use crate::checkpoint::CheckpointError;
+use crate::checkpoint::Damage;
 
 /// How long a claim (a marker object for a compaction in progress) stops other replicas from
 /// compacting, in milliseconds. Claims expire because their owner may have crashed.
@@ -66,7 +66,7 @@ pub(super) struct ObjectCatalog {
     /// Compaction replaces only these.
     contained: BTreeMap<ObjectName, Writers>,
     /// Objects that could not be loaded, with the reason.
-    pub(super) unread: BTreeMap<ObjectName, String>,
+    pub(super) unread: BTreeMap<ObjectName, Damage>,
     /// The objects seen in the most recent listing.
     listed: BTreeSet<ObjectName>,
     /// Size of each part in bytes, used to estimate the size of the state without encoding it.
@@ -103,18 +103,17 @@ impl ObjectCatalog {
         self.contained.insert(name, writers);
     }
 
-    /// Finishes the initial load. Fails if at least half of the stored bytes were unreadable, so
-    /// that the remainder is not mistaken for the whole database.
-    pub(super) fn end_load(&mut self, listing: &ObjectListing) -> Result<(), CheckpointError> {
+    /// Finishes the initial load, and returns the corrupt objects.
+    pub(super) fn end_load(&mut self, listing: &ObjectListing) -> Vec<Damage> {
         self.is_loaded = true;
         self.note_listing(listing);
-        let is_most = 2 * listing.bytes(|name| self.unread.contains_key(name)) >= listing.bytes(|_| true);
-        match self.unread.values().next().filter(|_| is_most) {
-            Some(problem) => {
-                Err(CheckpointError(format!("{problem}; to start without this object, move it elsewhere")))
-            }
-            None => Ok(()),
-        }
+        self.unread.values().cloned().collect()
+    }
+
+    /// Makes the next compaction replace the objects that could not be loaded.
+    pub(super) fn note_recovered(&mut self) {
+        self.replaces_all |= !self.unread.is_empty();
+        self.contained.extend(std::mem::take(&mut self.unread).into_keys().map(|name| (name, Writers::new())));
     }
 
     /// Returns the objects that still need to be downloaded, with their sizes.

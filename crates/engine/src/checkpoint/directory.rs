@@ -5,17 +5,20 @@
 //! save is atomic.
 //!
 //! A file is replaced or removed only by a state that covers its contents, because the replica
-//! either loaded or wrote it. Unreadable files are left in place and tried again at the next start.
+//! has loaded, written or recovered it. Unreadable files are left in place.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use tracing::warn;
+
 use super::file::{self, Hash, PART, PartFileName, TEMPORARY};
 use super::lock::{DirectoryLock, LOCK};
-use super::{CheckpointError, CheckpointStore, Loaded, failed};
+use super::permissions::{self, private_file};
+use super::{CheckpointError, CheckpointStore, Damage, Loaded, failed};
 use crate::broker::BoxFuture;
 use crate::contract::Part;
 
@@ -36,21 +39,52 @@ struct PartDirectory {
     /// removed. Each has its part's hash, or `None` if the part may not be on disk. The mutex is
     /// held during all file I/O, because a save keeps running if its future is cancelled.
     contained: Mutex<Files>,
+    /// The files that the latest load found corrupt.
+    corrupt: Mutex<Vec<PartFileName>>,
 }
 
 type Files = BTreeMap<PartFileName, Option<Hash>>;
+
+/// The contents of one or more directories.
+#[derive(Default)]
+struct Contents {
+    /// Replicas of one cluster store mostly identical parts, of which this keeps one.
+    parts: BTreeMap<(String, Hash), Vec<u8>>,
+    damaged: Vec<DamagedFile>,
+}
+
+struct DamagedFile {
+    damage: Damage,
+    /// See [`file::possible_hashes`].
+    hashes: Vec<Hash>,
+}
+
+impl Contents {
+    /// Omits a damaged file if another file holds the same part.
+    fn into_loaded(self) -> Loaded {
+        let has_copy = |file: &DamagedFile| {
+            let key = file.damage.part_key.clone().unwrap_or_default();
+            file.hashes.iter().any(|hash| self.parts.contains_key(&(key.clone(), *hash)))
+        };
+        let (copied, broken): (Vec<_>, Vec<_>) = self.damaged.into_iter().partition(has_copy);
+        copied.iter().for_each(|file| warn!("{}; using an intact copy", file.damage.problem));
+        Loaded {
+            parts: self.parts.into_iter().map(|((key, _), chunk)| Part { key, chunk }).collect(),
+            broken: broken.into_iter().map(|file| file.damage).collect(),
+        }
+    }
+}
 
 impl DirectoryStore {
     /// Opens a directory, creating it if needed. This call blocks on disk I/O.
     ///
     /// # Errors
-    /// Fails if the directory cannot be created or read, or if it is already open. In that case the
-    /// message names the process that holds it.
+    /// Fails like [`DirectoryLock::take`], or if the directory cannot be read.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, CheckpointError> {
         Self::locked(DirectoryLock::take(path)?)
     }
 
-    /// Like [`DirectoryStore::open`], but returns `None` if the directory is already open.
+    /// Like [`DirectoryStore::open`], but returns `None` at once if the directory is already open.
     ///
     /// # Errors
     /// Fails if the directory cannot be created or read.
@@ -59,7 +93,7 @@ impl DirectoryStore {
     }
 
     fn locked(lock: DirectoryLock) -> Result<Self, CheckpointError> {
-        let directory = PartDirectory { lock, contained: Mutex::default() };
+        let directory = PartDirectory { lock, contained: Mutex::default(), corrupt: Mutex::default() };
         finish(directory.path()).map_err(|error| failed(directory.path(), "cannot be written", &error))?;
         for temporary in directory.files(TEMPORARY)? {
             // Ignore errors: a leftover temporary file is overwritten when its part is next stored.
@@ -101,6 +135,18 @@ impl DirectoryStore {
         self.0.lock.try_writing()
     }
 
+    /// Loads several stores as one. A corrupt file does not count if any of them has an intact copy.
+    /// This call blocks on disk I/O.
+    pub fn load_all(stores: &[Self]) -> Loaded {
+        let mut contents = Contents::default();
+        for store in stores {
+            if let Err(error) = store.0.load(&mut contents) {
+                contents.damaged.push(DamagedFile { damage: error.into(), hashes: Vec::new() });
+            }
+        }
+        contents.into_loaded()
+    }
+
     /// Stores `parts`, and then clears the stores in `others`. The caller must already have merged
     /// the data of those stores into `parts`.
     ///
@@ -122,13 +168,9 @@ impl DirectoryStore {
         .await
     }
 
-    /// Prevents later saves from replacing the file from which `part` was read. Call this if the
-    /// replica did not merge the part. Returns the file's path, or `None` if there is no such file.
-    pub fn keep(&self, part: &Part) -> Option<PathBuf> {
-        let mut contained = self.0.contained();
-        let name = find(&contained, &part.key, &file::hash(&part.chunk))?;
-        contained.remove(&name);
-        Some(name.within(self.path(), PART))
+    /// Returns the path of the file from which `part` was read, if it is in this directory.
+    pub fn path_of(&self, part: &Part) -> Option<PathBuf> {
+        find(&self.0.contained(), &part.key, &file::hash(&part.chunk)).map(|name| name.within(self.path(), PART))
     }
 
     /// Runs file I/O on tokio's blocking thread pool.
@@ -144,7 +186,8 @@ impl DirectoryStore {
 
 impl CheckpointStore for DirectoryStore {
     fn load(&self) -> BoxFuture<'_, Result<Loaded, CheckpointError>> {
-        Box::pin(self.blocking(PartDirectory::load))
+        let store = self.clone();
+        Box::pin(self.blocking(move |_| Ok(Self::load_all(&[store]))))
     }
 
     fn store(&self, parts: Vec<Part>) -> BoxFuture<'_, Result<(), CheckpointError>> {
@@ -159,9 +202,13 @@ impl CheckpointStore for DirectoryStore {
         Box::pin(self.blocking(move |directory| directory.remove(&keys)))
     }
 
-    fn refused(&self, part: &Part, reason: &str) -> CheckpointError {
-        let path = self.keep(part).unwrap_or_else(|| self.path().to_owned());
-        CheckpointError::left(format_args!("{} cannot be used: {reason}", path.display()))
+    fn note_recovered(&self) {
+        let corrupt = std::mem::take(&mut *self.0.corrupt());
+        self.0.contained().extend(corrupt.into_iter().map(|name| (name, None)));
+    }
+
+    fn name_of(&self, part: &Part) -> String {
+        self.path_of(part).as_deref().unwrap_or(self.path()).display().to_string()
     }
 }
 
@@ -174,6 +221,10 @@ impl PartDirectory {
         // Ignoring poisoning is safe. A file is written before it is recorded here, so at worst a
         // panic leaves an unrecorded file, which is never replaced.
         self.contained.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn corrupt(&self) -> MutexGuard<'_, Vec<PartFileName>> {
+        self.corrupt.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the files with the given extension, sorted by name.
@@ -190,28 +241,36 @@ impl PartDirectory {
         Ok(files)
     }
 
-    fn load(&self) -> Result<Loaded, CheckpointError> {
+    fn load(&self, contents: &mut Contents) -> Result<(), CheckpointError> {
         let mut contained = self.contained();
         // A file may be replaced only if the replica's state contains its data. The state is empty
         // at the start of a load, so no file qualifies until it has been read again.
         contained.clear();
-        let mut loaded = Loaded::default();
+        self.corrupt().clear();
         for path in self.files(PART)? {
-            let problem = match (PartFileName::of(&path), fs::read(&path)) {
-                (None, _) => "is not a valid name for a checkpoint part".to_owned(),
-                (Some(_), Err(error)) => format!("cannot be read: {error}"),
-                (Some(name), Ok(bytes)) => match file::parse(&name, &bytes) {
-                    Some((part, hash)) => {
-                        contained.insert(name, Some(hash));
-                        loaded.parts.push(part);
-                        continue;
-                    }
-                    None => "is corrupt: its contents have changed since it was written".to_owned(),
-                },
-            };
-            loaded.broken.push(CheckpointError::left(format_args!("{} {problem}", path.display())));
+            // Dayfly has not written a file with any other name.
+            let Some(name) = PartFileName::of(&path) else { continue };
+            match self.read(&name, &path) {
+                Ok((Part { key, chunk }, hash)) => {
+                    contained.insert(name, Some(hash));
+                    contents.parts.insert((key, hash), chunk);
+                }
+                Err(damaged) => contents.damaged.push(damaged),
+            }
         }
-        Ok(loaded)
+        Ok(())
+    }
+
+    fn read(&self, name: &PartFileName, path: &Path) -> Result<(Part, Hash), DamagedFile> {
+        let damaged =
+            |damage, hashes| DamagedFile { damage: Damage { part_key: Some(name.key.clone()), ..damage }, hashes };
+        let bytes =
+            fs::read(path).map_err(|error| damaged(failed(path, "cannot be read", &error).into(), Vec::new()))?;
+        permissions::restrict(path);
+        file::parse(name, &bytes).ok_or_else(|| {
+            self.corrupt().push(name.clone());
+            damaged(Damage::corrupt(path.display()), file::possible_hashes(&bytes))
+        })
     }
 
     /// Stores parts atomically, skipping those that are already on disk with the same contents.
@@ -256,7 +315,7 @@ impl PartDirectory {
             }
             return Err(error);
         }
-        File::create(self.path().join(COMMIT))?.sync_all()?;
+        private_file().open(self.path().join(COMMIT))?.sync_all()?;
         // Sync the directory too, so that the new file names are durable before the renames begin.
         file::sync_directory(self.path())?;
         finish(self.path())?;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 
+use super::permissions::private_file;
 use crate::contract::Part;
 
 /// The first bytes of every part file, including the format version.
@@ -78,6 +79,13 @@ pub(super) fn parse(name: &PartFileName, bytes: &[u8]) -> Option<(Part, Hash)> {
     (hash.as_slice() == written).then(|| (Part { key: name.key.clone(), chunk: chunk.to_vec() }, hash))
 }
 
+/// Returns the hashes that may identify the part in a corrupt file: that in its header, and that of
+/// its contents. One of them is right unless both the header and the contents are damaged.
+pub(super) fn possible_hashes(bytes: &[u8]) -> Vec<Hash> {
+    let fields = bytes.get(MAGIC.len()..).and_then(<[u8]>::split_first_chunk);
+    fields.map(|(written, chunk)| vec![*written, hash(chunk)]).unwrap_or_default()
+}
+
 /// Returns whether a file has the extension and the magic bytes of a part file.
 pub(super) fn has_part_magic(path: &Path) -> bool {
     let mut begin = [0; MAGIC.len()];
@@ -110,7 +118,7 @@ fn write(path: &Path, part: &Part, hash: &Hash) -> io::Result<File> {
     // Unlink any leftover file instead of truncating it, since it may be a hard link into another
     // directory.
     let _ = fs::remove_file(path);
-    let mut file = File::create_new(path)?;
+    let mut file = private_file().create_new(true).open(path)?;
     file.write_all(&[MAGIC, hash, &part.chunk].concat())?;
     Ok(file)
 }

@@ -1,11 +1,15 @@
 //! An exclusive lock on a data directory, and a way to identify the process that holds it for error
 //! messages.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
+use tracing::warn;
+
+use super::permissions::{self, private_file};
 use super::{CheckpointError, failed};
 
 /// Name of the lock file. It contains the PID of the last holder and the directory's original name,
@@ -16,6 +20,9 @@ const WRITE_TEST: &str = "trial.torn";
 /// Size of the file written to test a directory, equal to the maximum size of a database value.
 /// With less free space, the directory is unusable in practice.
 const WRITE_TEST_BYTES: usize = 64 * 1024;
+/// How long a new process waits for its predecessor to shut down and release the directory.
+const PREDECESSOR_WAIT: Duration = Duration::from_secs(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// An exclusive lock on a directory. The operating system releases it when the process exits, even
 /// after a crash.
@@ -33,25 +40,42 @@ impl Drop for DirectoryLock {
 }
 
 impl DirectoryLock {
-    /// Locks a directory, creating it if needed.
+    /// Locks a directory, creating it if needed. If it is in use, this call blocks for up to 20 s.
     ///
     /// # Errors
-    /// Fails if the directory cannot be created or written, or if it is in use. In that case the
+    /// Fails if the directory cannot be created or written, or if it stays in use. In that case the
     /// message names the process that holds it.
     pub fn take(path: impl Into<PathBuf>) -> Result<Self, CheckpointError> {
-        let path = path.into();
-        Self::try_take(&path)?
-            .ok_or_else(|| CheckpointError(format!("{} is in use by {}", path.display(), holder(&path.join(LOCK)))))
+        Self::take_within(&path.into(), PREDECESSOR_WAIT)
     }
 
-    /// Like [`DirectoryLock::take`], but returns `None` if the directory is in use.
+    fn take_within(path: &Path, wait: Duration) -> Result<Self, CheckpointError> {
+        if let Some(lock) = Self::try_take(path)? {
+            return Ok(lock);
+        }
+        let in_use = || format!("{} is in use by {}", path.display(), holder(&path.join(LOCK)));
+        warn!("{}; waiting up to {} s for it to stop", in_use(), wait.as_secs());
+        let deadline = Instant::now() + wait;
+        while Instant::now() < deadline {
+            std::thread::sleep(RETRY_PAUSE);
+            if let Some(lock) = Self::try_take(path)? {
+                return Ok(lock);
+            }
+        }
+        Err(CheckpointError(format!(
+            "{}: stop that process, or give each its own directory and connect them with a broker",
+            in_use()
+        )))
+    }
+
+    /// Like [`DirectoryLock::take`], but returns `None` at once if the directory is in use.
     ///
     /// # Errors
     /// Fails if the directory cannot be created or written, or if an unrelated file has the lock
     /// file's name.
     pub fn try_take(path: &Path) -> Result<Option<Self>, CheckpointError> {
         ignore_sigxfsz();
-        fs::create_dir_all(path).map_err(|error| failed(path, "cannot be created", &error))?;
+        permissions::create_directory(path).map_err(|error| failed(path, "cannot be created", &error))?;
         let lock_path = path.join(LOCK);
         let contents = match fs::read(&lock_path) {
             Ok(bytes) => LockFileContents::parse(&bytes).ok_or_else(|| {
@@ -61,13 +85,14 @@ impl DirectoryLock {
             // locked. Any other read error is reported when the file is opened below.
             Err(_) => LockFileContents { pid: None, name: name_of(path) },
         };
-        let file = OpenOptions::new().create(true).truncate(false).write(true).open(&lock_path);
+        let file = private_file().open(&lock_path);
         let mut file = file.map_err(|error| failed(&lock_path, "cannot be opened", &error))?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Ok(None),
             Err(TryLockError::Error(error)) => return Err(failed(&lock_path, "cannot be locked", &error)),
         }
+        permissions::restrict(&lock_path);
         // Ignore write errors: the contents are informational, and the lock works even on a full
         // disk.
         let _ = file.set_len(0).and_then(|()| writeln!(file, "{} {}", std::process::id(), contents.name));
@@ -85,7 +110,7 @@ impl DirectoryLock {
     /// Fails with the path and the reason if the directory is not writable.
     pub fn try_writing(&self) -> Result<(), CheckpointError> {
         let trial = self.path.join(WRITE_TEST);
-        let written = File::create(&trial).and_then(|mut file| {
+        let written = private_file().open(&trial).and_then(|mut file| {
             file.write_all(&[0; WRITE_TEST_BYTES])?;
             file.sync_all()
         });
@@ -213,7 +238,7 @@ mod tests {
         let lock = DirectoryLock::take(&path).unwrap();
         let _inherited = lock.file.lock().unwrap().as_ref().unwrap().try_clone().unwrap();
         drop(lock);
-        let again = DirectoryLock::take(&path);
+        let again = DirectoryLock::take_within(&path, Duration::ZERO);
         fs::remove_dir_all(&path).unwrap();
         again.unwrap();
     }

@@ -1,5 +1,5 @@
-//! Connects the event loop to checkpoints in an object store. Loading and cleanup run as background
-//! tasks, which send their component calls to the event loop.
+//! Connects the event loop to checkpoints in an object store. Cleanup runs as a background task,
+//! which sends its component calls to the event loop.
 
 use std::sync::Arc;
 
@@ -9,11 +9,10 @@ use tokio::task::JoinHandle;
 
 use super::LoopExit;
 use super::component::DrivenInstance;
-use crate::archive::{ObjectCheckpoints, Objects, ReplicaAccess};
+use crate::archive::{ObjectCheckpoints, PartSink, ReplicaAccess};
 use crate::broker::BoxFuture;
 use crate::checkpoint::CheckpointError;
 use crate::contract::{self, Saved};
-use crate::instance::not_started;
 use crate::lost::CallError;
 
 /// Listing the store costs as much as an upload, so cleanup lists it only after this many bytes of
@@ -23,8 +22,6 @@ const UNLISTED_BYTES_MAX: usize = 64 << 10;
 const UNLISTED_ROUNDS_MAX: u32 = 60;
 /// Number of saves after which cleanup runs even if no periodic save is due.
 const SAVES_PER_CLEANUP_MAX: u32 = 32;
-/// Maximum bytes of checkpoint data that the initial load merges into the replica in one step.
-const JOINED_BYTES: usize = 1 << 20;
 
 /// A replica's object store bookkeeping, which lasts until the replica restarts. Dropping it aborts
 /// its background task.
@@ -48,7 +45,7 @@ pub(super) struct ObjectStoreSession {
     generation: u64,
 }
 
-/// A background task that loads or cleans up the store. It returns `true` if no cleanup remains.
+/// A background task that cleans up the store. It returns `true` if no cleanup remains.
 struct StorageTask {
     task: JoinHandle<Result<bool, CheckpointError>>,
     calls: mpsc::Receiver<Call>,
@@ -73,17 +70,11 @@ pub(super) enum StorageTaskEvent {
 }
 
 impl ObjectStoreSession {
-    /// Starts loading the checkpoints in the background.
-    pub(super) fn load(objects: Arc<dyn Objects>) -> Self {
-        let archive = Arc::new(ObjectCheckpoints::new(objects));
-        let (loading, (sender, calls)) = (Arc::clone(&archive), mpsc::channel(1));
-        let caller = ComponentProxy { calls: sender, is_loading: true };
-        let task = tokio::spawn(async move { loading.load(&caller).await.map(|()| false) });
-        let background = Some(StorageTask { task, calls });
+    pub(super) fn new(archive: Arc<ObjectCheckpoints>) -> Self {
         Self {
             archive,
             journal_version: None,
-            background,
+            background: None,
             needs_cleanup: true,
             is_cleanup_due: false,
             saves: 0,
@@ -107,21 +98,16 @@ impl ObjectStoreSession {
         }
     }
 
-    /// Completes the initial load. Returns the errors for individual objects that could not be
-    /// loaded.
+    /// Completes the initial load, once its parts have been joined.
     pub(super) fn finish_load(
         &mut self,
         component: &mut DrivenInstance,
-        outcome: Result<bool, CheckpointError>,
         saved_version: &mut u64,
-    ) -> Result<Vec<CheckpointError>, LoopExit> {
-        self.background = None;
-        // Check the keys first, since a missing cluster key is a clearer error than the load
-        // failure that it causes.
+    ) -> Result<(), LoopExit> {
+        self.archive.note_recovered();
         if component.instance.check_cluster_keys()? {
             self.archive.replace_all();
         }
-        outcome.map_err(|error| not_started(error.0))?;
         // Treat the loaded state as saved only if the replica has never been awake. Otherwise it
         // may hold data that the store lacks.
         if component.driver.wakes() == 0 {
@@ -129,7 +115,7 @@ impl ObjectStoreSession {
             component.instance.reset_journal()?;
             self.journal_version = Some(*saved_version);
         }
-        Ok(self.archive.unread())
+        Ok(())
     }
 
     /// Records the result of a cleanup. Returns an error for each unreadable object, plus the
@@ -190,7 +176,7 @@ impl ObjectStoreSession {
         let (archive, (sender, calls)) = (Arc::clone(&self.archive), mpsc::channel(1));
         let task = if should_list {
             (self.needs_cleanup, self.unlisted_rounds, self.generation) = (false, 0, generation);
-            tokio::spawn(async move { archive.clean_up(&ComponentProxy { calls: sender, is_loading: false }).await })
+            tokio::spawn(async move { archive.clean_up(&ComponentProxy { calls: sender }).await })
         } else if has_saved {
             tokio::spawn(async move {
                 // Keep the sender alive, because the event loop treats a closed channel as the end
@@ -209,7 +195,6 @@ impl ObjectStoreSession {
 /// Lets a background task call the component through the event loop.
 struct ComponentProxy {
     calls: mpsc::Sender<Call>,
-    is_loading: bool,
 }
 
 impl ComponentProxy {
@@ -217,9 +202,9 @@ impl ComponentProxy {
         &self,
         call: impl FnOnce(&mut DrivenInstance, u64) -> Result<T, LoopExit> + Send + 'static,
     ) -> Result<T, CheckpointError> {
-        let ((result_sender, result), is_loading) = (oneshot::channel(), self.is_loading);
+        let (result_sender, result) = oneshot::channel();
         let call = move |component: &mut DrivenInstance, saved_version| {
-            if is_loading || component.driver.is_complete() {
+            if component.driver.is_complete() {
                 drop(result_sender.send(call(component, saved_version)?));
             }
             Ok(())
@@ -230,24 +215,14 @@ impl ComponentProxy {
     }
 }
 
-impl ReplicaAccess for ComponentProxy {
+impl PartSink for ComponentProxy {
     async fn join(&self, parts: Vec<BundlePart>) -> Result<Option<String>, CheckpointError> {
-        // Merge each stored object in one call, so that clients never see half of a save. No
-        // clients are served during the initial load, so it merges in smaller steps, between which
-        // the replica can publish frames.
-        let bytes_max = if self.is_loading { JOINED_BYTES } else { usize::MAX };
-        let (mut parts, mut rejection) = (parts.into_iter().peekable(), None);
-        while parts.peek().is_some() {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
-            while let Some(part) = parts.next_if(|_| bytes < bytes_max) {
-                bytes += part.stored_bytes();
-                batch.push(part);
-            }
-            rejection = rejection.or(self.call(move |component, _| join(component, batch)).await?);
-        }
-        Ok(rejection)
+        // Merge each stored object in one call, so that clients never see half of a save.
+        self.call(move |component, _| join(component, parts)).await
     }
+}
 
+impl ReplicaAccess for ComponentProxy {
     async fn retired(&self, writers: Vec<String>) -> Result<Vec<String>, CheckpointError> {
         self.call(move |component, _| Ok(component.instance.retired(&writers)?)).await
     }

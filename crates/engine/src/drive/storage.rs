@@ -1,6 +1,8 @@
 //! Loads and saves a replica's checkpoints. The state is loaded before the first wake, and saved
 //! periodically and before the replica freezes or leaves. Saves run in the background.
 
+mod loading;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,9 +10,9 @@ use dayfly_common::http::HostError;
 use dayfly_driver::Disclosure;
 use futures_util::future::OptionFuture;
 use tokio::sync::oneshot;
-use tokio::task::yield_now;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
+use self::loading::ReadCheckpoint;
 use super::LoopExit;
 use super::component::{DrivenInstance, PerEpoch};
 use super::native::SaveOutcome;
@@ -18,18 +20,13 @@ use super::object_storage::{ObjectStoreSession, SaveFuture, StorageTaskEvent};
 use super::responses::error_response;
 use crate::archive::Objects;
 use crate::broker::BoxFuture;
-use crate::checkpoint::{CheckpointError, CheckpointStore};
+use crate::checkpoint::CheckpointError;
 use crate::contract::{Part, Request, Response};
-use crate::lost::CallError;
 use crate::options::{LEAVE_TIMEOUT, Lease};
 use crate::report::Report;
 
 /// A save in progress. It resolves to the state version being saved and the result.
 type Saving = BoxFuture<'static, (u64, Result<(), CheckpointError>)>;
-
-/// Interval at which the component is called during a load, so that it can announce to its peers
-/// that it is still loading.
-const LOAD_CALL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// How long a freezing replica waits for its checkpoint to be saved. `FAILING_TIMEOUT` applies
 /// instead if the last save failed. Both are short, because a new request is not served until the
@@ -40,6 +37,8 @@ const FAILING_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Checkpointer {
     session: PerEpoch<StorageSession>,
+    /// A damaged checkpoint, which is joined only once the bootstrap has made up for the damage.
+    recovering: Option<ReadCheckpoint>,
     saving: Option<Saving>,
     /// The version of the state that was last saved successfully.
     saved_version: u64,
@@ -79,6 +78,8 @@ impl Checkpointer {
         report.vault_error.clone_from(&self.last_error);
         report.stored_whole = self.stored_whole;
         report.unread = Arc::clone(&self.unread);
+        report.recovering = self.recovering.is_some();
+        report.complete &= !report.recovering;
         report.stored.clone_from(&self.outcome);
     }
 
@@ -111,90 +112,6 @@ impl Checkpointer {
         match event {
             StorageEvent::Saved(saved) => self.note_saved(component, saved),
             StorageEvent::Archive(step) => self.step(component, step)?,
-        }
-        Ok(())
-    }
-
-    /// Loads the checkpoint into the component.
-    pub(super) async fn load(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
-        // A save from before the component restarted may still be running. Finish it first, so that
-        // it cannot overwrite `saved_version` after the reset below.
-        self.finish_saving(component).await;
-        // A restarted component numbers its versions from zero again.
-        self.saved_version = 0;
-        match (component.options.objects.clone(), component.options.vault.clone()) {
-            (Some(objects), _) => self.load_archive(component, &objects).await?,
-            (None, Some(store)) => self.load_store(component, &*store).await?,
-            (None, None) => return Ok(()),
-        }
-        self.session.get(component.epoch).is_loaded = true;
-        Ok(())
-    }
-
-    /// Loads from the object store. A failure stops the replica, which could otherwise mistake the
-    /// database for a new, empty one.
-    async fn load_archive(
-        &mut self,
-        component: &mut DrivenInstance,
-        objects: &Arc<dyn Objects>,
-    ) -> Result<(), LoopExit> {
-        self.session.get(component.epoch).archived = None;
-        let unread = loop {
-            // The load starts over if the replica discards its state meanwhile.
-            let archived = self
-                .session
-                .get(component.epoch)
-                .archived
-                .get_or_insert_with(|| ObjectStoreSession::load(Arc::clone(objects)));
-            match timeout(LOAD_CALL_INTERVAL, archived.next()).await {
-                Ok(StorageTaskEvent::Call(call)) => call(component, self.saved_version)?,
-                Ok(StorageTaskEvent::Done(outcome)) => {
-                    break archived.finish_load(component, outcome, &mut self.saved_version)?;
-                }
-                Err(_) => call_while_loading(component).await?,
-            }
-        };
-        self.note_unread(unread);
-        Ok(())
-    }
-
-    /// Loads from the checkpoint store. Store errors and corrupt parts are reported but not fatal,
-    /// since repair can fetch the missing data from peers.
-    async fn load_store(
-        &mut self,
-        component: &mut DrivenInstance,
-        store: &dyn CheckpointStore,
-    ) -> Result<(), LoopExit> {
-        let mut loading = store.load();
-        let loaded = loop {
-            match timeout(LOAD_CALL_INTERVAL, &mut loading).await {
-                Ok(loaded) => break loaded,
-                Err(_) => call_while_loading(component).await?,
-            }
-        };
-        let (parts, mut unread) = match loaded {
-            Ok(loaded) => (loaded.parts, loaded.broken),
-            Err(error) => (Vec::new(), vec![error]),
-        };
-        let mut called = Instant::now();
-        for part in &parts {
-            match component.instance.load(part) {
-                Ok(effects) => component.take(effects),
-                Err(CallError::Refused(reason)) => unread.push(store.refused(part, &reason)),
-                Err(CallError::Lost(lost)) => return Err(lost.into()),
-            }
-            if called.elapsed() >= LOAD_CALL_INTERVAL {
-                call_while_loading(component).await?;
-                called = Instant::now();
-            }
-        }
-        component.instance.check_cluster_keys()?;
-        self.note_unread(unread);
-        if !parts.is_empty() {
-            // Have the component check that the broker log contains the loaded data. The broker may
-            // have lost its log, and a replica that lacked this data may have recreated it. The new
-            // log would look intact, so only this check can detect the gap.
-            component.driver.doubt_log();
         }
         Ok(())
     }
@@ -446,12 +363,4 @@ impl Checkpointer {
             self.note_saved(component, outcome);
         }
     }
-}
-
-async fn call_while_loading(component: &mut DrivenInstance) -> Result<(), LoopExit> {
-    let effects = component.instance.replay(&[], false)?;
-    component.take(effects);
-    // Yield so that the published frames are sent, even if all tasks share one thread.
-    yield_now().await;
-    Ok(())
 }

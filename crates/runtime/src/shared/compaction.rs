@@ -69,7 +69,8 @@ impl HostRuntime {
 
     fn begin_compaction_step(&mut self) {
         let Some(store) = self.storage.shared() else { return };
-        if self.requests.bootstrap_deadline.is_some() && !store.compaction.is_overdue {
+        let delays_requests = self.requests.bootstrap_deadline.is_some() && !store.compaction.is_overdue;
+        if delays_requests || store.saves.recovering.is_some() {
             store.compaction.next_at = Some(steady() + FIRST_REQUESTS_PAUSE);
             return;
         }

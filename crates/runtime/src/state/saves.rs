@@ -79,6 +79,8 @@ pub struct SaveQueue {
     pub client: StoreClient,
     pub checkpoints: Checkpoints,
     pub load: LoadProgress,
+    /// The values of a load that found damage. They stay unloaded until the bootstrap has finished.
+    pub recovering: Option<LoadedValues>,
     /// The reason why the latest save failed.
     pub error: Option<String>,
     /// Output that waits for the next save to begin.
@@ -104,6 +106,7 @@ impl SaveQueue {
             checkpoints: Rc::new(KeyValueCheckpoints::new(client.clone(), cluster, &instance)),
             client,
             load: LoadProgress::Unloaded,
+            recovering: None,
             error: None,
             held: Vec::new(),
             is_behind: false,

@@ -49,6 +49,11 @@ impl Storage {
         self.saves().is_some_and(|saves| saves.load == LoadProgress::Loaded)
     }
 
+    /// Returns whether the stored state is damaged, and a bootstrap has yet to make up for it.
+    pub fn is_recovering(&self) -> bool {
+        self.saves().is_some_and(|saves| saves.recovering.is_some())
+    }
+
     /// Returns the reason why the latest save failed.
     pub fn error(&self) -> Option<&str> {
         self.saves()?.error.as_deref()
@@ -163,7 +168,7 @@ impl Storage {
         if saves.load == LoadProgress::Loaded {
             saves.load = LoadProgress::Unloaded;
         }
-        saves.is_final = false;
+        (saves.is_final, saves.recovering) = (false, None);
         std::mem::take(&mut saves.held)
     }
 }

@@ -3,6 +3,7 @@
 
 mod backup;
 mod clocks;
+mod damage;
 mod disconnects;
 mod memory;
 mod process;

@@ -1,9 +1,10 @@
-//! Tests the directory of `dayfly up --data`: locking, unreadable files, failed writes, and its
+//! Tests the directory of `dayfly up --data`: locking, damaged files, failed writes, and its
 //! contents after a graceful shutdown.
 
 use std::fs;
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,8 +44,6 @@ impl SharedTempDirectory {
 }
 
 fn set_mode(path: &Path, mode: u32) {
-    use std::os::unix::fs::PermissionsExt;
-
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the test owns it");
 }
 
@@ -81,6 +80,10 @@ fn run_expecting_failure(mut program: Command) -> String {
     said
 }
 
+fn dayfly() -> Command {
+    Command::new(env!("CARGO_BIN_EXE_dayfly"))
+}
+
 fn up(mut program: Command, data: &str) -> Command {
     program.args(["up", "--listen", "127.0.0.1:0", "--data", data]);
     program
@@ -91,28 +94,99 @@ fn increment(cluster: &UpTestCluster) -> u16 {
 }
 
 #[test]
-fn locked_directory_is_rejected_with_owner_pid() {
+fn directory_that_stays_locked_is_rejected_with_owner_pid() {
     let directory = SharedTempDirectory::new("shared");
     let data = directory.data();
     let first = UpTestCluster::start(&["--replicas", "1", "--data", &data]);
     assert_eq!(increment(&first), 200);
-    let stderr = run_expecting_failure(up(Command::new(env!("CARGO_BIN_EXE_dayfly")), &data));
-    assert!(stderr.contains(&format!("{data} is in use by process {} (dayfly up)", first.id())), "{stderr}");
     // This listener is only a placeholder for the broker, because the node locks the directory
     // before it connects.
     let broker = TcpListener::bind("127.0.0.1:0").expect("there is a port");
     let url = format!("amqp://{}/", broker.local_addr().expect("it is bound"));
     let mut node = Command::new(env!("CARGO_BIN_EXE_dayfly"));
     node.args(["node", "--broker", &url, "--listen", "127.0.0.1:0", "--data", &data]);
-    let stderr = run_expecting_failure(node);
-    assert!(stderr.contains(&format!("in use by process {} (dayfly up)", first.id())), "{stderr}");
-    first.stop("INT");
-    let next = UpTestCluster::start(&["--replicas", "1", "--data", &data]);
-    assert_eq!(next.get(VISITS).json()["value"], 1);
+    let competitors = [node, up(dayfly(), &data)].map(|command| thread::spawn(|| run_expecting_failure(command)));
+    for competitor in competitors {
+        let stderr = competitor.join().expect("it fails");
+        let error = stderr.lines().last().unwrap_or_default();
+        assert!(error.contains(&format!("{data} is in use by process {} (dayfly up)", first.id())), "{stderr}");
+        assert!(error.contains("with a broker"), "{stderr}");
+    }
 }
 
 #[test]
-fn temporarily_unreadable_part_loses_nothing() {
+fn new_process_waits_for_its_predecessors_directory() {
+    let directory = SharedTempDirectory::new("reload");
+    let args = ["--replicas", "1", "--data", &directory.data()];
+    let first = UpTestCluster::start(&args);
+    let (log, writer) = io::pipe().expect("there are pipes");
+    let mut program = dayfly();
+    program.stderr(writer);
+    thread::scope(|scope| {
+        let next = scope.spawn(|| UpTestCluster::start_as(program, &args));
+        let mut lines = BufReader::new(log).lines();
+        assert!(lines.any(|line| line.expect("it is text").contains("waiting up to")));
+        assert_eq!(increment(&first), 200);
+        first.stop("INT");
+        assert_eq!(next.join().expect("it starts").get(VISITS).json()["value"], 1);
+    });
+}
+
+/// Stores a counter of 1 with this many replicas, and returns the path of one of its files.
+fn store_counter(directory: &SharedTempDirectory, replicas: usize) -> PathBuf {
+    let cluster = UpTestCluster::start(&["--replicas", &replicas.to_string(), "--data", &directory.data()]);
+    assert_eq!(increment(&cluster), 200);
+    for number in 1..=replicas {
+        cluster.wait_for_response(&format!("/replicas/local-{number}{VISITS}"), |it| it.json()["value"] == 1);
+    }
+    cluster.stop("INT");
+    directory.parts().pop().expect("there are files").1
+}
+
+fn flip_last_bit(path: &Path) {
+    let mut bytes = fs::read(path).expect("it can be read");
+    *bytes.last_mut().expect("it is not empty") ^= 1;
+    fs::write(path, bytes).expect("it can be written");
+}
+
+#[test]
+fn damaged_file_without_a_copy_prevents_startup() {
+    let directory = SharedTempDirectory::new("damaged");
+    flip_last_bit(&store_counter(&directory, 1));
+    let stderr = run_expecting_failure(up(dayfly(), &directory.data()));
+    let [(_, kept)] = &directory.parts()[..] else { panic!("{:?}", directory.parts()) };
+    let error = stderr.lines().last().unwrap_or_default();
+    assert!(error.contains(&format!("{} is corrupt", kept.display())) && error.contains("backup"), "{stderr}");
+    flip_last_bit(kept);
+    assert_eq!(UpTestCluster::start(&["--data", &directory.data()]).get(VISITS).json()["value"], 1);
+}
+
+#[test]
+fn damaged_file_is_replaced_with_another_replicas_copy() {
+    let directory = SharedTempDirectory::new("copied");
+    flip_last_bit(&store_counter(&directory, 2));
+    for _ in 0..2 {
+        let cluster = UpTestCluster::start(&["--replicas", "1", "--data", &directory.data()]);
+        assert_eq!(cluster.get(VISITS).json()["value"], 1);
+        cluster.stop("INT");
+        assert_eq!(directory.parts().len(), 1);
+    }
+}
+
+#[test]
+fn only_the_owner_can_read_the_files() {
+    let directory = SharedTempDirectory::new("private");
+    let part = store_counter(&directory, 1);
+    let mode = |path: &Path| fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
+    assert_eq!(Vec::from_iter(part.ancestors().take(3).map(mode)), [0o600, 0o700, 0o700]);
+    // Earlier versions wrote such files.
+    set_mode(&part, 0o644);
+    UpTestCluster::start(&["--replicas", "1", "--data", &directory.data()]).stop("INT");
+    assert_eq!(Vec::from_iter(directory.parts().iter().map(|(_, path)| mode(path))), [0o600]);
+}
+
+#[test]
+fn unreadable_file_or_directory_prevents_startup() {
     let directory = SharedTempDirectory::new("unread");
     let data = directory.data();
     let start_as = |program| {
@@ -129,26 +203,21 @@ fn temporarily_unreadable_part_loses_nothing() {
         cluster.stop("INT");
     }
     let (_, longest) = directory.parts().into_iter().max().expect("there are files");
-    set_mode(&longest, 0);
-    let (log, writer) = io::pipe().expect("there are pipes");
-    let mut program = unprivileged_command(&directory);
-    program.stderr(writer);
-    let without = start_as(program);
-    let left = without.get("/v1/data/gset/all").json()["value"].as_array().map_or(0, Vec::len);
-    assert_eq!(left, 101, "what can be read is there");
-    assert_eq!(increment(&without), 200);
-    without.stop("INT");
-    let log = io::read_to_string(log).expect("it is text");
-    let name = longest.file_name().and_then(|name| name.to_str()).expect("UTF-8");
-    let mentions: Vec<&str> = log.lines().filter(|line| line.contains(name)).collect();
-    assert!(mentions.len() == 1 && mentions[0].contains("Permission denied"), "{log}");
+    for path in [longest.parent().expect("it is in a directory"), &longest] {
+        set_mode(path, 0);
+        let stderr = run_expecting_failure(up(unprivileged_command(&directory), &data));
+        let error = stderr.lines().last().unwrap_or_default();
+        assert!(error.contains(&format!("{data}/local-1")) && error.contains("Permission denied"), "{stderr}");
+        if path.is_dir() {
+            set_mode(path, 0o700);
+        }
+    }
     for (_, path) in directory.parts() {
-        set_mode(&path, 0o644);
+        set_mode(&path, 0o600);
     }
     let whole = start();
     let value = whole.get("/v1/data/gset/all").json()["value"].clone();
     assert_eq!(value.as_array().map(Vec::len), Some(elements.len()));
-    assert_eq!(whole.get(VISITS).json()["value"], 1);
 }
 
 #[test]
