@@ -1,5 +1,6 @@
 //! Prints the error of a failed command to stderr, as text or JSON, and chooses the exit code.
 
+use std::io::Write;
 use std::process::ExitCode;
 use std::{env, io};
 
@@ -7,6 +8,7 @@ use dayfly_cli::{Failure, text};
 use dayfly_common::http::error_body;
 use dayfly_experiments::InvalidExperimentInput;
 
+use crate::logging;
 use crate::settings::SettingError;
 
 /// Reports invalid arguments. clap also returns `--help` and `--version` as errors.
@@ -38,9 +40,9 @@ pub fn report(error: &anyhow::Error) -> ExitCode {
         if let Some(Failure::Rejected(response) | Failure::Unconfirmed(response)) = failure {
             body["error"]["status"] = response.status.into();
         }
-        eprintln!("{}", text::escaped(&body.to_string()));
+        let _ = writeln!(io::stderr(), "{}", text::escaped(&body.to_string()));
     } else {
-        eprintln!("dayfly: {error:#}");
+        logging::print(format_args!("{error:#}"));
     }
     ExitCode::from(exit_code)
 }

@@ -1,6 +1,7 @@
 //! Sets up `tracing` logs on stderr, as text or JSON. Stdout is reserved for command output.
 
-use std::io;
+use std::fmt::Display;
+use std::io::{self, Write};
 
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
@@ -33,10 +34,12 @@ pub fn start(values: &SettingValues, level: LevelFilter) {
         .with_target("dayfly", level)
         .with_target("dayfly_engine", level);
     let registry = tracing_subscriber::registry().with(targets);
+    // Reporting a failed write would panic if the terminal is closed.
+    let layer = fmt::layer().log_internal_errors(false).with_writer(io::stderr);
     if values.text(&LOG_FORMAT) == "json" {
-        registry.with(fmt::layer().json().flatten_event(true).with_writer(io::stderr)).init();
+        registry.with(layer.json().flatten_event(true)).init();
     } else {
-        registry.with(fmt::layer().with_target(false).with_writer(io::stderr)).init();
+        registry.with(layer.with_target(false)).init();
     }
     crate::settings::warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
 }
@@ -46,6 +49,11 @@ pub fn notice(values: &SettingValues, text: &str) {
     if values.text(&LOG_FORMAT) == "json" {
         tracing::warn!("{text}");
     } else if tracing::enabled!(tracing::Level::WARN) {
-        eprintln!("dayfly: {text}");
+        print(text);
     }
+}
+
+/// Prints a message to stderr. Unlike `eprintln!`, it does not panic if the terminal is closed.
+pub fn print(message: impl Display) {
+    let _ = writeln!(io::stderr(), "dayfly: {message}");
 }

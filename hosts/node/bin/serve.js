@@ -2,8 +2,16 @@
 // Runs an embedded replica as an HTTP server, configured by DAYFLY_* variables.
 
 import { connect } from "../src/index.js";
+import { onHangup } from "../src/terminal.js";
 
 const DEFAULT_DIRECTORY = "./dayfly-data";
+
+/**
+ * Before the replica has started, there is nothing to save.
+ * @type {() => unknown}
+ */
+let stop = () => process.exit();
+onHangup(() => stop());
 
 try {
   if (process.argv.length > 2) throw new Error("no arguments are accepted; set DAYFLY_BROKER, DAYFLY_LISTEN and so on");
@@ -12,6 +20,7 @@ try {
   if (data) console.error(`dayfly-embedded: data is kept in ${data === ":memory:" ? "memory only" : data}`);
   // `db.closed` reports the error.
   const close = () => db.close().catch(() => {});
+  stop = close;
   process.once("SIGINT", close).once("SIGTERM", close);
   const listening = await db.listen().catch((error) => close().then(() => Promise.reject(error)));
   console.log(JSON.stringify({ listening }));

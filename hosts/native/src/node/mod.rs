@@ -5,6 +5,7 @@ mod backend;
 mod restarts;
 mod shutdown;
 
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -46,8 +47,9 @@ Paths:
   /metrics               Prometheus metrics
 
 Shutdown:
-  Ctrl-C or SIGTERM starts a graceful shutdown. The node finishes requests in flight, publishes pending
-  writes and leaves the cluster. With --keep it freezes instead, so that it can resume under the same name.
+  Ctrl-C, SIGTERM or a closed terminal starts a graceful shutdown. The node finishes requests in flight,
+  publishes pending writes and leaves the cluster. With --keep it freezes instead, so that it can resume
+  under the same name.
   If the broker is unavailable, the node waits up to 20 s to publish pending writes and logs how many
   remain. Allow 30 s before killing the process. A second signal exits immediately and reports the writes
   that were not sent.
@@ -61,7 +63,7 @@ Examples:
 
 Exit codes:
   0    graceful shutdown: all writes were published, or saved in --data
-  1    the broker rejected the replica; --data is in use, unreadable or unwritable; the replica trapped
+  1    the broker rejected the replica; --data is in use, damaged or unwritable; the replica trapped
        more than five times in a minute; or pending writes could not be published before the timeout
   2    usage error
   3    the broker is unreachable
@@ -164,13 +166,14 @@ async fn node(
     // inbox.
     options.config.name = Some(name.clone());
     let memory_only = replica::storage(values)?.is_none();
+    // The terminal may be closed by now.
     if json {
         let pid = std::process::id();
         let line =
             json!({ "name": name, "cluster": cluster, "listening": url, "pid": pid, "memory_only": memory_only });
-        println!("{line}");
+        let _ = writeln!(io::stdout(), "{line}");
     } else {
-        println!("dayfly: replica {name} of cluster {cluster} at {url}; press Ctrl-C to stop");
+        let _ = writeln!(io::stdout(), "dayfly: replica {name} of cluster {cluster} at {url}; press Ctrl-C to stop");
     }
 
     let (shutdown_sender, shutdown_receiver) = watch::channel(false);
@@ -213,7 +216,7 @@ async fn node(
     tokio::select! {
         ended = graceful_shutdown => ended,
         () = signals.first() => {
-            eprintln!("dayfly: {}", shutdown.interrupted_message().await);
+            logging::print(shutdown.interrupted_message().await);
             std::process::exit(130)
         }
     }

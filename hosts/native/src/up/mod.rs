@@ -189,7 +189,7 @@ async fn up(
         // A second signal aborts the graceful shutdown.
         () = signals.first() => {
             if let Some(abandoned) = platform.data_at_risk().await {
-                eprintln!("dayfly: shutdown interrupted: {abandoned}");
+                logging::print(format_args!("shutdown interrupted: {abandoned}"));
             }
             std::process::exit(130)
         }
@@ -197,8 +197,9 @@ async fn up(
     if outcome? {
         let operations = platform.traffic.operations();
         let text = format!("dayfly: stopped after {operations} operations");
-        StatusLinePrinter::new(Arc::clone(&platform), json)
-            .print(&text, &json!({ "ended": true, "operations": operations }))?;
+        // The terminal may be closed by now.
+        let _ = StatusLinePrinter::new(Arc::clone(&platform), json)
+            .print(&text, &json!({ "ended": true, "operations": operations }));
     }
     if failures.is_empty() {
         Ok(())
@@ -215,7 +216,7 @@ async fn report_progress(what: impl Fn() -> Option<String>) -> Infallible {
     loop {
         sleep(pause).await;
         if let Some(what) = what() {
-            eprintln!("dayfly: {what} ({} s)", began.elapsed().as_secs());
+            logging::print(format_args!("{what} ({} s)", began.elapsed().as_secs()));
         }
         pause = PROGRESS_INTERVAL;
     }
