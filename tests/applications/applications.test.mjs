@@ -16,6 +16,10 @@ import { clusterName, dayfly, eventually, freePort, setting, start } from "../..
 
 const STEP_TIMEOUT_MS = 900_000;
 const ENV = { ...process.env, NEXT_TELEMETRY_DISABLED: "1", PYTHONPATH: "" };
+const NEXT_READY = /(http:[/\d.:]+).*Ready/s;
+const TOP_LEVEL_ROUTE = `import { connectShared } from "dayfly-embedded";
+const db = await connectShared({ data: "dayfly-data" });
+export const GET = async () => Response.json(await db.gcounter("visits").get());`;
 const SCRATCH = mkdtempSync(`${tmpdir()}/dayfly-applications-`);
 process.on("exit", () => rmSync(SCRATCH, { recursive: true }));
 
@@ -68,22 +72,46 @@ test("Next.js and Django in one cluster", async (t) => {
   });
 });
 
-/** Builds the application, deletes all but its standalone output, and returns its URL. */
-async function startStorefront(t, /** @type {Record<string, string>} */ settings) {
-  const project = copyProject("storefront");
+test("next dev keeps its data in a directory", async (t) => {
+  const project = installStorefront("development");
+  // Next.js also loads a dynamic route's module in a helper process.
+  mkdirSync(`${project}/app/[key]`);
+  writeFileSync(`${project}/app/[key]/route.js`, TOP_LEVEL_ROUTE);
+  for (const before of [0, 2]) {
+    await t.test(`after ${before} visits`, async (t) => {
+      const args = ["node_modules/.bin/next", "dev", "--hostname", "127.0.0.1", "--port", String(await freePort())];
+      const { url } = await start(t, process.execPath, args, { cwd: project, env: ENV, ready: NEXT_READY });
+      for (const count of [before + 1, before + 2]) {
+        assert.equal(await send("POST", `${url}/visits`), count);
+        assert.equal(await send("GET", `${url}/read`), count);
+      }
+    });
+  }
+});
+
+/** Installs the application with the guide's route, and returns its directory. */
+function installStorefront(/** @type {string} */ directory) {
+  const project = copyProject("storefront", directory);
   const guide = readFileSync(new URL("../../docs/guides/embedded.md", import.meta.url), "utf8");
   mkdirSync(`${project}/app/visits`);
   writeFileSync(`${project}/app/visits/route.js`, /^\/\/ app\/visits\/route.js\n[^`]*/m.exec(guide)[0]);
   run(project, "npm", "install", "--no-audit", "--no-fund", findPackage(/^dayfly-embedded-.*\.tgz$/));
+  return project;
+}
+
+/** Builds the application, deletes all but its standalone output, and returns its URL. */
+async function startStorefront(t, /** @type {Record<string, string>} */ settings) {
+  const project = installStorefront("production");
+  const route = `${project}/app/visits/route.js`;
+  // As the guide says, a server with a broker omits `data`.
+  writeFileSync(route, readFileSync(route, "utf8").replace(/\{ data: .* \}/, ""));
   const log = run(project, "node_modules/.bin/next", "build");
   await t.test("the build reports no problem with the package", () => assert.doesNotMatch(log, /dayfly-embedded/));
   renameSync(`${project}/.next/standalone`, `${SCRATCH}/deployed`);
   rmSync(project, { recursive: true });
   // Next.js takes port 0 to mean its default port.
   const env = { ...ENV, ...settings, HOSTNAME: "127.0.0.1", PORT: await freePort() };
-  return (
-    await start(t, process.execPath, [`${SCRATCH}/deployed/server.js`], { env, ready: /(http:[/\d.:]+).*Ready/s })
-  ).url;
+  return (await start(t, process.execPath, [`${SCRATCH}/deployed/server.js`], { env, ready: NEXT_READY })).url;
 }
 
 async function startBackend(t, /** @type {Record<string, string>} */ settings) {
@@ -94,9 +122,9 @@ async function startBackend(t, /** @type {Record<string, string>} */ settings) {
   return (await start(t, python, ["app.py"], { cwd, env: { ...ENV, ...settings }, ready: /(http:.*)\n/ })).url;
 }
 
-function copyProject(/** @type {string} */ name) {
-  cpSync(new URL(name, import.meta.url), `${SCRATCH}/${name}`, { recursive: true });
-  return `${SCRATCH}/${name}`;
+function copyProject(/** @type {string} */ name, directory = name) {
+  cpSync(new URL(name, import.meta.url), `${SCRATCH}/${directory}`, { recursive: true });
+  return `${SCRATCH}/${directory}`;
 }
 
 function findPackage(/** @type {RegExp} */ pattern) {

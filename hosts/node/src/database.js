@@ -68,8 +68,9 @@ export class Dayfly extends Client {
     const db = new Dayfly(isObject ? { ...options, retryStart: options.retryStart ?? false } : options);
     const { deadlineMs = START_TIMEOUT_MS } = options;
     await within(deadlineMs, undefined, awaitStart(db.#host, db.#started)).catch(() => {
+      const message = `the replica did not connect and load its data within ${deadlineMs} ms`;
       db.#host.leave(0);
-      throw new DayflyError("timeout", `the replica did not connect and load its data within ${deadlineMs} ms`);
+      throw new DayflyError("timeout", [message, db.#host.directoryConflict].filter(Boolean).join(": "));
     });
     db.#checkOpen();
     return db;

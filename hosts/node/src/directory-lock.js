@@ -12,14 +12,15 @@ import { readdir, rename, rm, symlink, writeFile } from "node:fs/promises";
 import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { startTimer } from "./real-time.js";
+import { startTimer, steadyMs } from "./real-time.js";
 
 /** The name of a holder's socket. The runtime component ignores names that start with a dot. */
 const SOCKET = /^\.dayfly-(shared|sole)-(\d+)-[0-9a-f]{8}$/;
 /** Leaves room for a socket's name. A longer path than 103 bytes could be silently truncated. */
 const DIRECTORY_BYTES_MAX = 68;
+/** How long a new process waits for its predecessor to shut down and release the directory. */
+const PREDECESSOR_WAIT_MS = 20_000;
 /** Replicas that start together may both give way, so each tries again after a random pause. */
-const ATTEMPTS = 12;
 const PAUSE_MAX_MS = 150;
 const IS_WINDOWS = process.platform === "win32";
 
@@ -32,39 +33,54 @@ export function isUnsupported(/** @type {any} */ error) {
 }
 
 /**
- * Locks a directory, and returns the function that unlocks it. Rejects if it is in use or cannot
+ * @typedef {object} LockOptions
+ * @property {boolean} isShared Whether to admit other holders that share the lock too.
+ * @property {AbortSignal} signal Ends the wait for another holder.
+ * @property {(conflict: string, waitedMs: number) => void} onConflict Called after each failed attempt.
+ */
+
+/**
+ * Locks a directory, and returns the function that unlocks it. Rejects if it stays in use or cannot
  * be locked.
  * @param {string} directory
- * @param {boolean} isShared Whether to admit other holders that share the lock too.
+ * @param {LockOptions} options
  * @returns {Promise<() => void>}
  */
-export function lockDirectory(directory, isShared) {
-  return withShortPath(directory, async (short) => {
-    for (let attempt = 1; ; attempt++) {
-      const name = `.dayfly-${isShared ? "shared" : "sole"}-${process.pid}-${randomId()}`;
-      const server = await listen(short, name);
-      const unlock = () => {
-        server.close();
-        try {
-          rmSync(join(directory, name));
-        } catch {
-          // The next holder deletes the closed socket.
-        }
-      };
-      const holder = await findHolder(short, name, isShared).catch((error) => {
-        unlock();
-        throw error;
-      });
-      if (holder === undefined) return unlock;
-      unlock();
-      if (attempt === ATTEMPTS) {
-        throw new Error(
-          `${directory} is in use by process ${holder}; replicas can share a directory only if all of them have a broker`,
-        );
-      }
-      await new Promise((resolve) => startTimer(() => resolve(undefined), Math.random() * PAUSE_MAX_MS));
+export async function lockDirectory(directory, { isShared, signal, onConflict }) {
+  const began = steadyMs();
+  for (;;) {
+    const { unlock, holder } = await withShortPath(directory, (short) => announce(directory, short, isShared));
+    if (holder === undefined) return unlock;
+    unlock();
+    const conflict = `${directory} is in use by process ${holder}; stop it, or use a broker to run several processes`;
+    if (signal.aborted || steadyMs() - began >= PREDECESSOR_WAIT_MS) throw new Error(conflict);
+    onConflict(conflict, steadyMs() - began);
+    await new Promise((resolve) => startTimer(() => resolve(undefined), Math.random() * PAUSE_MAX_MS));
+  }
+}
+
+/**
+ * Adds a socket to the directory, and looks for a conflicting holder.
+ * @param {string} directory
+ * @param {string} short A path of the directory that is short enough for a socket.
+ * @param {boolean} isShared
+ */
+async function announce(directory, short, isShared) {
+  const name = `.dayfly-${isShared ? "shared" : "sole"}-${process.pid}-${randomId()}`;
+  const server = await listen(short, name);
+  const unlock = () => {
+    server.close();
+    try {
+      rmSync(join(directory, name));
+    } catch {
+      // The next holder deletes the closed socket.
     }
+  };
+  const holder = await findHolder(short, name, isShared).catch((error) => {
+    unlock();
+    throw error;
   });
+  return { unlock, holder };
 }
 
 function socketPath(/** @type {string} */ directory, /** @type {string} */ name) {

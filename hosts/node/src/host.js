@@ -103,6 +103,11 @@ export class Host extends EventEmitter {
     return this.#runtime === undefined;
   }
 
+  /** Describes the process whose data directory the start is waiting for, if any. */
+  get directoryConflict() {
+    return this.#store.conflict;
+  }
+
   /** Returns how long a call may take before the platform ends the handler that waits for it. */
   timeLeftMs() {
     return Infinity;
@@ -166,6 +171,7 @@ export class Host extends EventEmitter {
 
   leave(/** @type {number} */ timeoutMs) {
     this.#isLeaving = true;
+    this.#store.stopWaiting();
     this.call((runtime) => runtime.leave(Math.min(Math.ceil(timeoutMs), TIMER_MAX_MS)));
   }
 

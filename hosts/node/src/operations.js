@@ -13,9 +13,16 @@ const PARTIAL = ".partial";
 const KEY_PREFIX = "dayfly+";
 /** A partial file of this age was left by a crash. A newer one may belong to a running process. */
 const ABANDONED_MS = 600_000;
+/** A shorter wait for the directory is not logged. */
+const QUIET_WAIT_MS = 2000;
 
 /** Stores each value in a file. */
 export class DirectoryStore {
+  /**
+   * Describes the other process, while the store waits for it to release the directory.
+   * @type {string | undefined}
+   */
+  conflict;
   #directory;
   #isShared;
   #warn;
@@ -23,6 +30,8 @@ export class DirectoryStore {
   #prepared;
   #unlock = () => {};
   #isClosed = false;
+  #waiting = new AbortController();
+  #hasLoggedWait = false;
 
   /**
    * @param {string} directory
@@ -35,8 +44,14 @@ export class DirectoryStore {
     this.#warn = warn;
   }
 
+  /** Makes the load fail instead of waiting for another process. */
+  stopWaiting() {
+    this.#waiting.abort();
+  }
+
   close() {
     this.#isClosed = true;
+    this.stopWaiting();
     this.#unlock();
   }
 
@@ -50,8 +65,8 @@ export class DirectoryStore {
     const path = join(this.#directory, key);
     return readValue(path).catch(async (error) => {
       // A broken link stays listed, so reporting it as deleted would repeat the load forever.
-      if (error.code !== "ENOENT" || (await lstat(path).catch(() => undefined))) throw error;
-      return DONE;
+      if (error.code === "ENOENT" && !(await lstat(path).catch(() => undefined))) return DONE;
+      throw new Error(`${path} cannot be read (${error.code}): make it readable, or restore it from a backup`);
     });
   }
 
@@ -75,7 +90,7 @@ export class DirectoryStore {
     return DONE;
   }
 
-  /** Deletes abandoned files and takes the lock. Fails if the directory is in use or read-only. */
+  /** Deletes abandoned files and takes the lock. Fails if the directory stays in use or is read-only. */
   async #prepare() {
     for (const name of await readdir(this.#directory)) {
       if (!name.startsWith(KEY_PREFIX) || !name.endsWith(PARTIAL)) continue;
@@ -85,12 +100,24 @@ export class DirectoryStore {
     const probe = KEY_PREFIX + randomUUID() + PARTIAL;
     await writeFile(join(this.#directory, probe), "probe").finally(() => this.delete(probe));
     try {
-      this.#unlock = await lockDirectory(this.#directory, this.#isShared);
+      this.#unlock = await lockDirectory(this.#directory, {
+        isShared: this.#isShared,
+        signal: this.#waiting.signal,
+        onConflict: (conflict, waitedMs) => this.#noteConflict(conflict, waitedMs),
+      });
     } catch (/** @type {any} */ error) {
       if (!isUnsupported(error)) throw error;
       this.#warn(`cannot lock ${this.#directory}, so make sure that only this replica uses it: ${error.message}`);
     }
+    this.conflict = undefined;
     if (this.#isClosed) this.#unlock();
+  }
+
+  #noteConflict(/** @type {string} */ conflict, /** @type {number} */ waitedMs) {
+    this.conflict = conflict;
+    if (waitedMs < QUIET_WAIT_MS || this.#hasLoggedWait) return;
+    this.#hasLoggedWait = true;
+    this.#warn(`waiting, because ${conflict}`);
   }
 }
 

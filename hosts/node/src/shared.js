@@ -1,10 +1,8 @@
 // Replicas that outlive the module that started them. `connectShared` is documented in index.d.ts.
 
-import { connect, IS_CLOSING } from "./database.js";
+import { connect, Dayfly, IS_CLOSING } from "./database.js";
 import { processWideMap } from "./process-wide.js";
 import { splitOptions } from "./settings.js";
-
-/** @typedef {import("./database.js").Dayfly} Dayfly */
 
 /**
  * The replicas by their options.
@@ -17,7 +15,7 @@ export async function connectShared(/** @type {import("../index.js").EmbeddedOpt
   const key = keyOf(options);
   const existing = replicas.get(key);
   if (!existing) {
-    const starting = connect(options);
+    const starting = start(options);
     const forget = () => void replicas.delete(key);
     replicas.set(key, starting);
     starting.then((db) => db.closed.then(forget), forget);
@@ -28,6 +26,14 @@ export async function connectShared(/** @type {import("../index.js").EmbeddedOpt
   // Its successor may need the same name or data directory.
   await db.closed;
   return connectShared(options);
+}
+
+/**
+ * Next.js loads a route's module in a helper process too, only to read its exports. The server may
+ * hold the data directory meanwhile, so the helper must not wait for the start.
+ */
+async function start(/** @type {import("../index.js").EmbeddedOptions} */ options) {
+  return process.env.IS_NEXT_WORKER ? new Dayfly(options) : connect(options);
 }
 
 /** Leaves out the contents of `process.env`, which take too long to list for every request. */

@@ -8,8 +8,16 @@ import { test } from "node:test";
 import { connect } from "dayfly-embedded";
 import { newCluster, open, scratchDirectory } from "./databases.js";
 
-const inUse = (pid = process.pid) => ({ code: "closed", message: new RegExp(`in use by process ${pid};`) });
+const inUse = (pid = process.pid) => ({ message: new RegExp(`in use by process ${pid};.*use a broker`) });
+/** Gives up on the directory sooner than by default. */
+const IMPATIENT = { env: {}, logLevel: "off", deadlineMs: 5000 };
 const sockets = (/** @type {string} */ data) => readdirSync(data).filter((name) => name.startsWith("."));
+
+function withResolvers() {
+  let resolve;
+  const promise = new Promise((settle) => (resolve = settle));
+  return { promise, resolve };
+}
 
 /** Runs a module that has imported `connect`, and returns the process and its first line. */
 async function start(/** @type {import("node:test").TestContext} */ t, /** @type {string} */ source) {
@@ -25,24 +33,50 @@ test("a directory is locked until its replica is closed", async (t) => {
   for (const data of [scratchDirectory(), `${scratchDirectory()}/${"é".repeat(100)}`]) {
     const first = await open(t, { data });
     await first.gcounter("n").increment();
-    await assert.rejects(connect({ data, env: {} }), inUse());
+    await assert.rejects(connect({ data, ...IMPATIENT }), inUse());
     await first.close();
     assert.deepEqual(sockets(data), []);
     assert.equal(await (await open(t, { data })).gcounter("n").get(), 1);
   }
 });
 
+test("a new replica waits for its predecessor's directory", async (t) => {
+  const [data, { promise: isWaiting, resolve }] = [scratchDirectory(), withResolvers()];
+  const first = await open(t, { data });
+  const second = open(t, { data, logLevel: "warn", log: (_, message) => resolve(message) });
+  assert.match(await Promise.race([isWaiting, second]), /^waiting, because .* is in use/);
+  await first.gcounter("n").increment();
+  await first.close();
+  assert.equal(await (await second).gcounter("n").get(), 1);
+});
+
+test("a helper process of Next.js does not wait for the server's directory", async (t) => {
+  const data = scratchDirectory();
+  await open(t, { data });
+  const { line } = await start(
+    t,
+    `import { connectShared } from "${import.meta.resolve("dayfly-embedded")}";
+    process.env.IS_NEXT_WORKER = "true";
+    console.log(await connectShared(${JSON.stringify({ data, ...IMPATIENT })}).then(() => "loaded", String));`,
+  );
+  assert.equal(line, "loaded");
+});
+
 test("of replicas that start together, exactly one gets the directory", async (t) => {
   const data = scratchDirectory();
   const results = await Promise.allSettled([1, 2, 3, 4].map(() => open(t, { data })));
   assert.deepEqual(results.map((it) => it.status).toSorted(), ["fulfilled", "rejected", "rejected", "rejected"]);
+  for (const { reason } of results.filter((it) => it.reason)) {
+    assert.equal(reason.code, "closed");
+    assert.match(reason.message, inUse().message);
+  }
 });
 
 test("a frozen process keeps the lock, and a killed one does not", async (t) => {
   const data = scratchDirectory();
   const { child } = await start(t, `await connect(${JSON.stringify({ data, env: {} })}); console.log("open");`);
   child.kill("SIGSTOP");
-  await assert.rejects(connect({ data, env: {} }), inUse(child.pid));
+  await assert.rejects(connect({ data, ...IMPATIENT }), inUse(child.pid));
   child.kill("SIGKILL");
   await once(child, "exit");
   await (await open(t, { data })).close();
@@ -55,7 +89,7 @@ test("a cluster worker can be replaced", async (t) => {
     `import cluster from "node:cluster";
     import { once } from "node:events";
     if (cluster.isWorker) {
-      const options = ${JSON.stringify({ data: scratchDirectory(), env: {} })};
+      const options = ${JSON.stringify({ data: scratchDirectory(), env: {}, logLevel: "off" })};
       process.send(await connect(options).then(() => "open", () => "refused"));
     } else {
       const results = [];
@@ -75,10 +109,10 @@ test("replicas share a directory only if all of them have a broker", async (t) =
   await workers[0].gcounter("n").increment();
   assert.equal(await workers[1].gcounter("n").until(1), 1);
   await workers[0].close();
-  await assert.rejects(connect(alone), inUse());
+  await assert.rejects(connect({ ...alone, ...IMPATIENT }), inUse());
   await workers[1].close();
   await open(t, alone);
-  await assert.rejects(connect({ ...options, env: {} }), inUse());
+  await assert.rejects(connect({ ...options, ...IMPATIENT }), inUse());
 });
 
 test("a start that is abandoned leaves no lock", async (t) => {
