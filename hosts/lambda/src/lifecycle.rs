@@ -50,6 +50,7 @@ pub struct ReplicaManager {
     running: Mutex<Option<RunningReplica>>,
     /// A start that a deadline has interrupted. Loading a bucket can take several invocations.
     loading: Mutex<Option<Starting>>,
+    start_failure: std::sync::Mutex<Option<String>>,
 }
 
 #[derive(Clone)]

@@ -92,7 +92,14 @@ export class DirectoryStore {
 
   /** Deletes abandoned files and takes the lock. Fails if the directory stays in use or is read-only. */
   async #prepare() {
-    for (const name of await readdir(this.#directory)) {
+    const names = await readdir(this.#directory);
+    if (await belongsToBinary(this.#directory, names)) {
+      throw new Error(
+        `${this.#directory} holds the data of the dayfly binary, which this package cannot open: set data to ` +
+          "another directory, and copy the data with `dayfly export` and `dayfly import`",
+      );
+    }
+    for (const name of names) {
       if (!name.startsWith(KEY_PREFIX) || !name.endsWith(PARTIAL)) continue;
       const file = await lstat(join(this.#directory, name)).catch(() => undefined);
       if (file && Date.now() - file.mtimeMs > ABANDONED_MS) await this.delete(name);
@@ -119,6 +126,12 @@ export class DirectoryStore {
     this.#hasLoggedWait = true;
     this.#warn(`waiting, because ${conflict}`);
   }
+}
+
+/** Returns whether a directory with these entries has the binary's files, and none of this package. */
+async function belongsToBinary(/** @type {string} */ directory, /** @type {string[]} */ names) {
+  if (!names.includes("lock") || names.some((name) => name.startsWith(KEY_PREFIX))) return false;
+  return (await readdir(directory, { recursive: true })).some((name) => name.endsWith(".part"));
 }
 
 export async function readValue(/** @type {string} */ path) {

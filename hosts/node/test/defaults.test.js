@@ -1,6 +1,7 @@
 // Acknowledged writes survive a kill with default settings.
 
 import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
 import { existsSync } from "node:fs";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
@@ -9,10 +10,13 @@ import { scratchDirectory } from "./databases.js";
 
 const SERVER = fileURLToPath(new URL("../bin/serve.js", import.meta.url));
 
-/** Starts the package's server, increments a counter, and kills the server. */
-async function countOnce(t, cwd, variables = {}) {
-  const env = { PATH: process.env.PATH, DAYFLY_LISTEN: "127.0.0.1:0", ...variables };
-  const server = await start(t, process.execPath, [SERVER], { cwd, env });
+const ENV = { PATH: process.env.PATH, DAYFLY_LISTEN: "127.0.0.1:0" };
+const PACKAGE = [process.execPath, [SERVER]];
+const BINARY = [process.env.DAYFLY, ["up", "--json"]];
+
+/** Starts a server, increments a counter, and kills the server. */
+async function countOnce(t, cwd, variables = {}, command = PACKAGE) {
+  const server = await start(t, ...command, { cwd, env: { ...ENV, ...variables } });
   const response = await fetch(`${server.url}/v1/data/gcounter/n`, { method: "POST", body: '{"increment":1}' });
   const { value } = await response.json();
   await server.kill();
@@ -29,4 +33,18 @@ test("the server creates no directory for :memory:", async (t) => {
   const [cwd, variables] = [scratchDirectory(), { DAYFLY_DATA: ":memory:" }];
   assert.deepEqual([await countOnce(t, cwd, variables), await countOnce(t, cwd, variables)], [1, 1]);
   assert.ok(!existsSync(`${cwd}/dayfly-data`) && !existsSync(`${cwd}/:memory:`));
+});
+
+test("the server and the binary reject each other's directory, and leave it intact", async (t) => {
+  for (const [owner, other] of [
+    [PACKAGE, BINARY],
+    [BINARY, PACKAGE],
+  ]) {
+    const cwd = scratchDirectory();
+    assert.equal(await countOnce(t, cwd, {}, owner), 1);
+    const { status, stderr } = spawnSync(...other, { cwd, env: ENV, encoding: "utf8", timeout: 60_000 });
+    assert.equal(status, 1);
+    assert.match(stderr, /dayfly-data holds the data of the .* cannot open/);
+    assert.equal(await countOnce(t, cwd, {}, owner), 2);
+  }
 });

@@ -209,7 +209,7 @@ fn bootstrapping_replica_waits_and_then_rejects_requests() -> Result<()> {
             let response = hasty.request(&request(method, COUNTER, &Value::Null))?;
             ensure!(response.status == 503 && response.code()? == "not_yet", "{response:?}");
         }
-        let headers = vec![("prefer".to_owned(), b"incomplete=accept".to_vec())];
+        let headers = vec![("prefer".to_owned(), "incomplete=accept".to_owned())];
         let partial = hasty.request(&TestRequest { headers, ..request("GET", COUNTER, &Value::Null) })?;
         ensure!(partial.status == 404 && partial.header("dayfly-complete") == Some("false"), "{partial:?}");
         hasty.kill()?;

@@ -529,6 +529,31 @@ mod tests {
     }
 
     #[test]
+    fn repeated_failures_to_replay_leave_the_request_to_a_peer() {
+        let mut log = BrokerLog::new(BOUND);
+        log.grow(DUE + 1);
+        for message in [1, 2] {
+            log.begin(Some(message), Timestamp(0));
+            assert_eq!(log.first_message(), Some(message));
+            log.fail_replay(Timestamp(0));
+        }
+        log.begin(Some(3), Timestamp(RETRY_MS - 1));
+        assert_eq!(log.first_message(), None);
+        log.begin(Some(4), Timestamp(RETRY_MS));
+        assert_eq!(log.first_message(), Some(4));
+    }
+
+    #[test]
+    fn peer_without_a_log_makes_only_the_first_snapshot_due() {
+        let mut log = BrokerLog::new(BOUND);
+        log.note_peer_without_log(Timestamp(0));
+        assert!(log.is_due() && log.may_be_ignored());
+        log.merge(LogGrowth { snapshot: 5, bytes: 0 });
+        log.note_peer_without_log(Timestamp(1));
+        assert!(!log.is_due());
+    }
+
+    #[test]
     fn a_broker_without_a_log_ends_the_snapshot() {
         let mut log = BrokerLog::new(BOUND);
         log.grow(DUE + 1);

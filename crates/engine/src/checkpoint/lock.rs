@@ -12,6 +12,8 @@ use tracing::warn;
 use super::permissions::{self, private_file};
 use super::{CheckpointError, failed};
 
+/// The start of the file names of the npm package, whose format differs.
+const NPM_FILE_PREFIX: &str = "dayfly+";
 /// Name of the lock file. It contains the PID of the last holder and the directory's original name,
 /// which distinguishes a copied directory from the original.
 pub(super) const LOCK: &str = "lock";
@@ -71,12 +73,19 @@ impl DirectoryLock {
     /// Like [`DirectoryLock::take`], but returns `None` at once if the directory is in use.
     ///
     /// # Errors
-    /// Fails if the directory cannot be created or written, or if an unrelated file has the lock
-    /// file's name.
+    /// Fails if the directory cannot be created or written, if it belongs to the npm package, or if
+    /// an unrelated file has the lock file's name.
     pub fn try_take(path: &Path) -> Result<Option<Self>, CheckpointError> {
         ignore_sigxfsz();
         permissions::create_directory(path).map_err(|error| failed(path, "cannot be created", &error))?;
         let lock_path = path.join(LOCK);
+        if !lock_path.exists() && has_npm_files(path) {
+            return Err(CheckpointError(format!(
+                "{} holds the data of the npm package dayfly-embedded, which `dayfly` cannot open: set --data to \
+                 another directory, and copy the data with `dayfly export` and `dayfly import`",
+                path.display()
+            )));
+        }
         let contents = match fs::read(&lock_path) {
             Ok(bytes) => LockFileContents::parse(&bytes).ok_or_else(|| {
                 CheckpointError(format!("{} is not a Dayfly lock file: use a different directory", lock_path.display()))
@@ -226,6 +235,11 @@ fn command(pid: u32) -> Option<String> {
         Some(word) => format!("{program} {word}"),
         None => program,
     })
+}
+
+fn has_npm_files(path: &Path) -> bool {
+    let is_npm_file = |entry: fs::DirEntry| entry.file_name().to_string_lossy().starts_with(NPM_FILE_PREFIX);
+    fs::read_dir(path).is_ok_and(|entries| entries.filter_map(Result::ok).any(is_npm_file))
 }
 
 #[cfg(test)]

@@ -19,7 +19,6 @@ mod watches;
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
-use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
