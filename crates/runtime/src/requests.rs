@@ -297,8 +297,20 @@ impl HostRuntime {
 
     pub(crate) fn respond(&mut self, id: u32, response: impl Into<PlainResponse>) {
         if let Some(open) = self.remove_request(id) {
-            self.commands.push_response(id, open.with_cors(response.into()));
+            let response = self.explain_stalled_bootstrap(response.into());
+            self.commands.push_response(id, open.with_cors(response));
         }
+    }
+
+    /// The replica cannot see why its bootstrap makes no progress. If the broker is the cause, its
+    /// error replaces the replica's message.
+    fn explain_stalled_bootstrap(&self, response: PlainResponse) -> PlainResponse {
+        let Some(reason) = self.link_error.as_ref().filter(|_| !self.driver.is_complete()) else { return response };
+        if !is_not_yet(response.status, &response.body) {
+            return response;
+        }
+        let message = format!("the broker cannot be reached ({reason}), so the replica cannot bootstrap: try again");
+        PlainResponse { body: Rc::new(HostError::retryable("not_yet", message).body().into()), ..response }
     }
 
     /// Abandons a request or stream.
