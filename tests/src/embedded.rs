@@ -45,7 +45,9 @@ pub(crate) fn short_lived_node() -> Command {
 fn command(cluster: &str, name: &str, flags: &[&str]) -> Result<Command> {
     let defaults = ["--listen", "127.0.0.1:0", "--broker", &broker_url()?, "--cluster", cluster, "--name", name];
     let mut node = node_command();
-    for setting in [&defaults, flags].concat().chunks(2) {
+    let words =
+        defaults.iter().chain(flags).flat_map(|word| word.splitn(if word.starts_with("--") { 2 } else { 1 }, '='));
+    for setting in Vec::from_iter(words).chunks(2) {
         let [flag, value] = setting else { bail!("{setting:?} has no value") };
         node.env(format!("DAYFLY_{}", flag.trim_start_matches('-').replace('-', "_").to_uppercase()), value);
     }

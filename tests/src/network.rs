@@ -105,6 +105,7 @@ impl ScenarioNetwork {
             inbox_bytes,
             folds: true,
             checks_contract: true,
+            accepts_incomplete: false,
             transmits_shares: true,
             config: Config::with_defaults(name),
             ..SimPlan::fault_free()

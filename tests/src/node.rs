@@ -303,7 +303,7 @@ impl NodeStage {
         let mut settings = host_settings(&self.defaults, &start.config).map_err(|reason| anyhow!(reason))?;
         settings.extend([("region", start.region.clone()), ("zone", start.zone.clone())]);
         settings.retain(|(_, value)| !value.is_empty());
-        let flags: Vec<String> = settings.into_iter().flat_map(|(name, value)| [format!("--{name}"), value]).collect();
+        let flags: Vec<String> = settings.into_iter().map(|(name, value)| format!("--{name}={value}")).collect();
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         let cluster = match &start.cluster {
             Some(other) => format!("{}-{other}", self.cluster),

@@ -23,7 +23,7 @@ for (const event of ["crash", "restore", "fresh start"]) {
     const directory = await mkdtemp(`${tmpdir()}/dayfly-`);
     const [data, backup] = [`${directory}/data`, `${directory}/backup`];
     // Without periodic saves, only a graceful shutdown stores anything.
-    const stored = ["--data", data, "--save-seconds", "0"];
+    const stored = ["--data", data, "--confirm", "broker", "--save-seconds", "0"];
     let server = await up(t, ...stored);
     const listen = ["--listen", new URL(server.url).host];
     const db = new Dayfly(server.url, BY_EVIDENCE);

@@ -32,7 +32,7 @@ def url() -> Iterator[str]:
 def test_a_running_client_recovers(event: str, tmp_path: Path) -> None:
     data, backup = tmp_path / "data", tmp_path / "backup"
     # Without periodic saves, only a graceful shutdown stores anything.
-    command = ["up", "--data", str(data), "--save-seconds", "0"]
+    command = ["up", "--data", str(data), "--confirm", "broker", "--save-seconds", "0"]
     with serve(*command) as first, Client(first.url, **BY_EVIDENCE) as db:
         address = first.url.removeprefix("http://")
         db.lwwregister("greeting").set("hello")

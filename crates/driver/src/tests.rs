@@ -588,7 +588,7 @@ fn log_is_read_while_replay_is_requested() {
 }
 
 #[test]
-fn log_read_on_main_connection_restarts_on_reconnect() {
+fn log_read_restarts_on_reconnect() {
     for log_over_link in [false, true] {
         let mut rig = Rig::with(Policy { log_over_link, ..POLICY });
         rig.driver.linked(0, rig.now());
@@ -599,7 +599,7 @@ fn log_read_on_main_connection_restarts_on_reconnect() {
         rig.advance(50);
         assert_eq!(rig.driver.is_reading_log(), !log_over_link);
         rig.driver.linked(0, rig.now());
-        assert_eq!(rig.turn(), ["reconnected", "read log"][..=usize::from(log_over_link)]);
+        assert_eq!(rig.turn(), ["reconnected", "tick", "read log"]);
     }
 }
 

@@ -341,6 +341,7 @@ async fn long_freeze_during_compaction_loses_nothing() {
     assert!(replica.suspend().await, "the freeze does not wait for ever");
     store.state().blocked_prefix = None;
     sleep(Duration::from_millis(2_100)).await;
+    eventually("it has bootstrapped again", async || visits(&replica).await == Some(3)).await;
     assert_eq!(increment(&replica).await, 200);
     let status = read(&replica, "/v1/status").await.expect("the replica is running");
     assert!(status["incarnation"].as_u64() > Some(replica.incarnation()), "the replica has a new incarnation");

@@ -151,6 +151,12 @@ pub(crate) fn text(response: &Response) -> String {
 }
 
 /// Polls `GET path` until the response body contains `wanted`.
+/// Returns an increment that a replica applies even while it bootstraps.
+fn incomplete_increment() -> Request {
+    let headers = vec![("prefer".to_owned(), "incomplete=accept".to_owned())];
+    Request { headers, ..request("POST", VISITS, r#"{"increment":1}"#) }
+}
+
 async fn wait_for_body(replica: &Replica, path: &str, wanted: &str) {
     let began = Instant::now();
     loop {
@@ -212,7 +218,7 @@ async fn rejected_publish_returns_unconfirmed() {
 
     cluster.options.confirm = Confirm::Local;
     let b = cluster.start("b").await;
-    assert_eq!(increment(&b).await.status, 200);
+    assert_eq!(b.invoke(incomplete_increment()).await.expect("the replica responds").status, 200);
     cluster.bus.set_faults(Faults::default());
     wait_for_body(&a, VISITS, r#""value":3"#).await;
     wait_for_body(&b, VISITS, r#""value":3"#).await;
@@ -331,7 +337,7 @@ async fn kill_fails_pending_and_later_requests() {
     let slow = cluster.start_on(Arc::new(NoConfirmBroker(cluster.bus.clone())), "slow").await.expect("it starts");
     let in_doubt = {
         let slow = slow.clone();
-        tokio::spawn(async move { slow.invoke(request("POST", VISITS, r#"{"increment":1}"#)).await })
+        tokio::spawn(async move { slow.invoke(incomplete_increment()).await })
     };
     let mut report = slow.watch();
     let taken = tokio::time::timeout(TIMEOUT, report.wait_for(|report| report.invocations == 1)).await;
@@ -406,8 +412,7 @@ async fn checkpoint_is_loaded_at_start_and_after_long_freeze() {
     eventually("the inbox expires", async || cluster.bus.inbox_load("a").is_none()).await;
     // The replica was frozen for longer than the cluster waits for an absent replica. This request
     // therefore makes it discard its state, reload its checkpoint and recreate its inbox.
-    let response = call(&a, "GET", VISITS, "").await;
-    assert!(text(&response).contains(r#""value":1"#), "{}", text(&response));
+    wait_for_body(&a, VISITS, r#""value":1"#).await;
     assert!(cluster.bus.inbox_load("a").is_some());
     phase(&a, |phase| *phase == Phase::Frozen).await;
     a.kill();

@@ -161,7 +161,7 @@ test("options override variables, and invalid ones are named", async (t) => {
     [{ cluster: {} }, /cluster must be/],
     [{ deadlineMs: -1 }, /deadlineMs/],
     [{ log: true }, /brokerLog/],
-    [{ session: "a b" }, /session/],
+    [{ data: ":memory:", session: "a b" }, /session/],
     [{ env: { DAYFLY_STORE_MIB: "x" } }, /DAYFLY_STORE_MIB/],
   ]) {
     assert.throws(() => new Dayfly(options), { name: "TypeError", message });

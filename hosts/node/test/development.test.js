@@ -43,7 +43,7 @@ test("a failed start is not shared with later calls", async () => {
 
 test("open replicas that pile up cause a warning, and closed ones do not", async (t) => {
   const messages = [];
-  const options = { env: {}, logLevel: "warn", log: (_, message) => messages.push(message) };
+  const options = { env: {}, data: ":memory:", logLevel: "warn", log: (_, message) => messages.push(message) };
   for (let count = 0; count < 3; count++) await open(t, options);
   for (let count = 0; count < 3; count++) await (await open(t, options)).close();
   assert.deepEqual(messages, []);

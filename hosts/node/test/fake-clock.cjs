@@ -19,7 +19,7 @@ function installClock() {
 async function main() {
   let clock = step === "load" ? installClock() : undefined;
   const { sessionStore } = require("../dist/generated/client/src/express.js");
-  const db = await require("../dist/src/index.js").connect({ env: {}, data });
+  const db = await require("../dist/src/index.js").connect({ env: {}, data: data || ":memory:" });
   await db.bcounter("stock").increment(10);
   await db.lwwregister("code").set(0, { expiresIn: 60 });
   clock ??= installClock();

@@ -60,7 +60,8 @@ test("a watch pauses between invocations", async (t) => {
 test("a function with nothing to bootstrap from warns once", async (t) => {
   /** @type {string[]} */
   const messages = [];
-  const db = await open(t, { ...newCluster(), env, logLevel: "warn", log: (_, message) => messages.push(message) });
+  const log = (_, message) => messages.push(message);
+  const db = await open(t, { ...newCluster(), brokerLog: false, env, logLevel: "warn", log });
   await db.ready();
   await db.gcounter("n").increment(1);
   await db.gcounter("n").increment(1);

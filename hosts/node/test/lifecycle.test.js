@@ -50,7 +50,7 @@ test("an in-memory database keeps the process alive only while a call waits", as
 });
 
 test("a database can be used or closed before it has started", async () => {
-  for (const options of [{}, newCluster()]) {
+  for (const options of [{ data: ":memory:" }, newCluster()]) {
     await new Dayfly({ ...options, logLevel: "off" }).close();
     const db = new Dayfly({ ...options, logLevel: "off" });
     assert.equal(await db.gcounter("n").increment(), 1);

@@ -63,12 +63,15 @@ for (const mode of ["cut", "silent"]) {
   });
 }
 
-test("a store with only the writes of an outage does not pass for the database", () => {
+test("an empty store does not pass for the database in an outage", () => {
   const cluster = new VirtualCluster();
   assert.equal(cluster.resident().send(COUNTER, INCREMENT).status, 200);
   cluster.broker.setMode("cut");
-  assert.equal(cluster.instance().send("/v1/data/gcounter/other", { ...INCREMENT, headers: BEST_EFFORT }).status, 200);
-  assert.ok(!isComplete(cluster.instance().send(COUNTER)));
+  const rejected = cluster.instance().send(COUNTER, { ...INCREMENT, headers: BEST_EFFORT });
+  assert.match(rejected.json.error.message, /the broker cannot be reached/);
+  const headers = `${BEST_EFFORT}prefer: incomplete=accept\n`;
+  assert.equal(cluster.instance().send("/v1/data/gcounter/other", { ...INCREMENT, headers }).status, 200);
+  assert.equal(cluster.instance().send(COUNTER).json.error.code, "not_yet");
 });
 
 test("an instance that started in an outage bootstraps once the broker is back", () => {
@@ -168,7 +171,7 @@ class Scenario {
     const { cluster } = this;
     const [target, headers] = [`/v1/data/lwwregister/${cluster.below(3)}`, cluster.pick([BEST_EFFORT, LOGOUT])];
     const value = cluster.below(3) === 0 ? undefined : step;
-    const response = this.send(
+    const response = this.sendUntilServed(
       target,
       value === undefined ? { method: "DELETE", headers } : { body: { set: value }, headers },
     );
@@ -180,16 +183,20 @@ class Scenario {
   read(target) {
     const { cluster } = this;
     const options = { headers: cluster.pick(["", "dayfly-fresh: best-effort\n"]) };
-    let response = this.send(target, options);
-    // A broker that falls silent during a bootstrap counts as slow at first, and the clients retry.
-    for (
-      const endMs = cluster.nowMs + SILENCE_MS;
-      !isComplete(response) && cluster.broker.mode === "silent" && cluster.nowMs < endMs;
-    ) {
-      cluster.run(100);
-      response = this.send(target, options);
-    }
+    const response = this.sendUntilServed(target, options);
     assert.equal(valueOf(response), this.expected.get(target), `${target} at ${cluster.nowMs} ms`);
+  }
+
+  /** A broker that falls silent during a bootstrap counts as slow at first, and the clients retry. */
+  sendUntilServed(target, options) {
+    const { cluster } = this;
+    const endMs = cluster.nowMs + SILENCE_MS;
+    for (;;) {
+      const response = this.send(target, options);
+      const isEarly = response.json?.error?.code === "not_yet" && cluster.broker.mode === "silent";
+      if (!isEarly || cluster.nowMs >= endMs) return response;
+      cluster.run(100);
+    }
   }
 
   increment() {

@@ -43,7 +43,7 @@ test("closing sends the hits that are waiting for a batch", async (t) => {
   const cluster = newCluster();
   const clients = [await open(t, cluster), await open(t, cluster)];
   const [limiter, other] = clients.map((db) => db.limiter("api", { limit: 100, windowMs: 600_000 }));
-  await clients[0].ready();
+  await Promise.all(clients.map((db) => db.ready()));
   const hits = [limiter.hit("a")];
   await undefined;
   hits.push(limiter.hit("a"), limiter.hit("b"));

@@ -1,5 +1,5 @@
 // RabbitMQ in virtual time, behind the transport `library` of wit/runtime/broker.wit. It has classic
-// queues without size limits, and no broker log.
+// queues and streams, without size limits.
 
 const LATENCY_MS = 0.2;
 /** A persistent message is delivered at once, but confirmed only after a disk sync. */
@@ -41,6 +41,12 @@ export class VirtualBroker {
 
   dispatch(queue) {
     const { consumers, messages } = queue;
+    if (queue.isStream) {
+      for (const consumer of consumers)
+        while (consumer.offset < messages.length)
+          consumer.connection.deliver(consumer, queue, messages[consumer.offset++]);
+      return;
+    }
     while (consumers.length > 0 && messages.length > 0) {
       const message = messages.shift();
       if (message.expiresMs < this.cluster.nowMs) continue;
@@ -104,7 +110,7 @@ class Connection {
   deliver({ channel, name }, queue, message) {
     const tag = next(this.#delivered, channel);
     const { kind, id, body, redelivered = false } = message;
-    this.#unacknowledged.push({ channel, tag, queue, message });
+    if (!queue.isStream) this.#unacknowledged.push({ channel, tag, queue, message });
     this.#emitOn(channel, "delivered", { consumer: name, tag, redelivered, kind, id, headerNames: [], body });
   }
 
@@ -161,8 +167,7 @@ class Connection {
         return reply();
       case "consume":
         reply();
-        queues.get(val[0]).consumers.push({ connection: this, channel, name: val[1] });
-        return this.#broker.dispatch(queues.get(val[0]));
+        return this.#consume(channel, val);
       case "cancel":
         this.#cancel((consumer) => consumer.name === val);
         return reply();
@@ -175,11 +180,20 @@ class Connection {
     }
   }
 
+  #consume(channel, [queueName, name, table]) {
+    const queue = this.#broker.queues.get(queueName);
+    const offset = argumentOf(table, "x-stream-offset") === "next" ? queue.messages.length : 0;
+    queue.consumers.push({ connection: this, channel, name, offset });
+    this.#broker.dispatch(queue);
+  }
+
   #declare(channel, [name, table], reply) {
     const { queues } = this.#broker;
     const owner = name === this.#exclusiveQueue ? this : undefined;
-    const isSingleActive = table.some(([argument]) => argument === "x-single-active-consumer");
-    if (!queues.has(name)) queues.set(name, { name, owner, isSingleActive, consumers: [], messages: [], delivered: 0 });
+    const isSingleActive = argumentOf(table, "x-single-active-consumer");
+    const isStream = argumentOf(table, "x-queue-type") === "stream";
+    if (!queues.has(name))
+      queues.set(name, { name, owner, isSingleActive, isStream, consumers: [], messages: [], delivered: 0 });
     if (queues.get(name).owner === owner) return reply(queues.get(name));
     this.#isOpen = false;
     this.#report({ tag: "channel", val: [channel, { tag: "rejected", val: [405, "RESOURCE_LOCKED"] }] });
@@ -202,4 +216,8 @@ class Connection {
 
 function next(counts, channel) {
   return counts.set(channel, (counts.get(channel) ?? 0n) + 1n).get(channel);
+}
+
+function argumentOf(table, name) {
+  return new Map(table).get(name)?.val;
 }

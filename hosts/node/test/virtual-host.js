@@ -62,7 +62,7 @@ export class VirtualHost {
     this.runtime[process?.isOnDemand ? "startOnDemand" : "start"]({
       host: "test",
       componentHash: "",
-      settings: Object.entries(settings),
+      settings: Object.entries(process ? settings : { data: ":memory:", ...settings }),
       environment: Object.entries(environment),
       scheduling: "continuous",
       transport: process ? "library" : "socket",

@@ -29,7 +29,7 @@ fn copied_objects_restore_the_state_of_a_forced_save() -> Result<()> {
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn forced_save_fails_until_the_bucket_accepts_it() -> Result<()> {
     let garage = &Garage::start()?;
-    let cluster = up(garage, &["--save-seconds", "0"])?;
+    let cluster = up(garage, &["--confirm", "broker", "--save-seconds", "0"])?;
     garage.permit("deny --write")?;
     increment_times(cluster.url(), 2)?;
     let denied = save(cluster.url())?;

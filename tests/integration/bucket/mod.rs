@@ -82,7 +82,7 @@ fn stored_writes_survive_killing_functions() -> Result<()> {
     let cluster = fresh_cluster("bucket");
     // A Lambda replica also saves its state just before it is frozen. Keep it running for 30 s
     // after each response, so that it is killed before that save can hide a lost write.
-    let settings = [("DAYFLY_CONFIRM", "stored"), ("DAYFLY_LINGER", "30"), ("DAYFLY_FILL_SECONDS", "0")];
+    let settings = [("DAYFLY_CONFIRM", "stored"), ("DAYFLY_LINGER", "30")];
     for visits in 1..=3 {
         let function = function(garage, &cluster, &settings)?;
         let response = function.post(VISITS, &json!({"increment": 1}))?;
@@ -113,7 +113,7 @@ fn bucket_at_a_custom_endpoint_can_be_a_virtual_host() -> Result<()> {
 fn function_saves_trigger_write_before_long_poll_returns() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
-    let settings = [("DAYFLY_CONFIRM", "stored"), ("DAYFLY_LINGER", "30"), ("DAYFLY_FILL_SECONDS", "0")];
+    let settings = [("DAYFLY_CONFIRM", "stored"), ("DAYFLY_LINGER", "30")];
     let function = function(garage, &cluster, &settings)?;
     let trigger = json!({
         "when": {"type": "gcounter", "key": "shown", "until": 1},
@@ -261,7 +261,7 @@ fn unusable_bucket_is_reported_with_the_cause() -> Result<()> {
         expect_startup_failure(program(garage)?.env(variable, value), code, reason)?;
     }
     expect_startup_failure(
-        program(garage)?.env_remove("DAYFLY_DATA").env("DAYFLY_CONFIRM", "stored"),
+        program(garage)?.env("DAYFLY_DATA", ":memory:").env("DAYFLY_CONFIRM", "stored"),
         2,
         "only with --data",
     )?;

@@ -135,7 +135,7 @@ fn a_periodic_save_retries_while_the_replica_stays_ready() -> Result<()> {
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn a_shutdown_retries() -> Result<()> {
     let store = FlakyStore::start()?;
-    let cluster = store.up(&["--save-seconds", "0"])?;
+    let cluster = store.up(&["--confirm", "broker", "--save-seconds", "0"])?;
     increment_times(cluster.url(), 5)?;
     store.proxy.inject("PUT", FAULTS.into_iter().chain([S3Fault::Hang; 2]));
     cluster.shut_down()?;
@@ -161,11 +161,7 @@ fn node_with_keep_retries_final_save_past_freeze_timeout() -> Result<()> {
 fn function_retries_startup_writes_and_save_before_freeze() -> Result<()> {
     let (store, cluster) = (FlakyStore::start()?, fresh_cluster("bucket"));
     for (visits, confirm) in [(1, "stored"), (2, "broker")] {
-        let settings = [
-            ("AWS_ENDPOINT_URL_S3", &*store.proxy.endpoint),
-            ("DAYFLY_CONFIRM", confirm),
-            ("DAYFLY_FILL_SECONDS", "0"),
-        ];
+        let settings = [("AWS_ENDPOINT_URL_S3", &*store.proxy.endpoint), ("DAYFLY_CONFIRM", confirm)];
         store.proxy.inject("GET", FAULTS.into_iter().take(6));
         store.proxy.inject("PUT", FAULTS.into_iter().take(6));
         let function = function(&store.garage, &cluster, &settings)?;

@@ -47,8 +47,8 @@ impl Host {
         let spelled = |spell: fn(&str) -> String| Vec::from_iter(settings.iter().map(|it| (spell(it.0), it.1)));
         match self {
             Self::Node | Self::Embedded => {
-                let (flags, name) = (spelled(|name| format!("--{name}")), fresh_cluster("replica"));
-                let flags = Vec::from_iter(flags.iter().flat_map(|(flag, value)| [&**flag, value]));
+                let flags = Vec::from_iter(settings.iter().map(|(name, value)| format!("--{name}={value}")));
+                let (flags, name) = (Vec::from_iter(flags.iter().map(String::as_str)), fresh_cluster("replica"));
                 Ok(Running::Process(match self {
                     Self::Node => NodeProcess::start_at(broker, cluster, &name, &flags)?,
                     _ => embedded::start(cluster, &name, &[&["--broker", broker], &flags[..]].concat())?,
@@ -199,12 +199,14 @@ fn no_replica_starts_without_streams_unless_the_log_is_off() -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn bootstrapping_replica_waits_and_then_rejects_requests() -> Result<()> {
     Host::on_each(|host, cluster| {
-        let peer = NodeProcess::start(cluster, "peer", &[])?;
+        // With a log, a new replica would not need its peer.
+        let start = |fill_ms| host.start(&broker_url()?, cluster, &[("broker-log", "false"), ("fill-ms", fill_ms)]);
+        let peer = NodeProcess::start(cluster, "peer", &["--broker-log=false"])?;
         peer.await_ready()?;
         ensure!(peer.client()?.request(&request("POST", COUNTER, &json!({"increment": 1})))?.status == 200);
         // The broker still lists the frozen peer, so new replicas wait for it.
         peer.freeze()?;
-        let hasty = host.start(&broker_url()?, cluster, &[("fill-ms", "100")])?;
+        let hasty = start("100")?;
         for method in ["GET", "DELETE"] {
             let response = hasty.request(&request(method, COUNTER, &Value::Null))?;
             ensure!(response.status == 503 && response.code()? == "not_yet", "{response:?}");
@@ -214,7 +216,7 @@ fn bootstrapping_replica_waits_and_then_rejects_requests() -> Result<()> {
         ensure!(partial.status == 404 && partial.header("dayfly-complete") == Some("false"), "{partial:?}");
         hasty.kill()?;
 
-        let patient = host.start(&broker_url()?, cluster, &[("fill-ms", "60000")])?;
+        let patient = start("60000")?;
         thread::scope(|scope| {
             let thaw = scope.spawn(|| {
                 thread::sleep(std::time::Duration::from_millis(500));

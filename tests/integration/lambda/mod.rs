@@ -346,7 +346,7 @@ fn frames_from_an_event_source_are_merged() -> Result<()> {
         let writer = tokio().spawn_blocking({
             let cluster = cluster.clone();
             move || {
-                let function = SimulatedFunction::start(&cluster, &[])?;
+                let function = SimulatedFunction::start(&cluster, &[("DAYFLY_BROKER_LOG", "false")])?;
                 function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?.value()?;
                 function.await_frozen()?;
                 function.kill()
@@ -366,7 +366,7 @@ fn frames_from_an_event_source_are_merged() -> Result<()> {
     ensure!(!bodies.is_empty());
     // The only replica that had the write has been killed, so a new replica starts without the
     // write.
-    let function = SimulatedFunction::start(&cluster, &[])?;
+    let function = SimulatedFunction::start(&cluster, &[("DAYFLY_BROKER_LOG", "false")])?;
     bootstrap(&function)?;
     ensure!(function.get("/v1/data/gset/k")?.status == 404);
     let mut messages: Vec<Value> = bodies

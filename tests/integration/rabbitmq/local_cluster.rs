@@ -6,15 +6,16 @@ use dayfly_tests::client::RawHttpClient;
 use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
 use dayfly_tests::process::DayflyProcess;
 
-fn up(cluster: &str) -> Result<DayflyProcess> {
+fn up(cluster: &str, extra: &[&str]) -> Result<DayflyProcess> {
     let broker = broker_url()?;
-    DayflyProcess::listening(&["up", "--json", "--listen", "127.0.0.1:0", "--cluster", cluster, "--broker", &broker])
+    let arguments = ["up", "--json", "--listen", "127.0.0.1:0", "--cluster", cluster, "--broker", &broker];
+    DayflyProcess::listening(&[&arguments, extra].concat())
 }
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 fn first_write_may_have_an_idempotency_key() -> Result<()> {
-    let process = up(&fresh_cluster("first-write"))?;
+    let process = up(&fresh_cluster("first-write"), &[])?;
     let key = [("idempotency-key".to_owned(), b"first".to_vec())];
     let response = RawHttpClient::new(process.url())?.send("POST", "/v1/data/gset/k", &key, br#"{"add":[1]}"#)?;
     ensure!(response.status == 200, "{}", String::from_utf8_lossy(&response.body));
@@ -25,11 +26,11 @@ fn first_write_may_have_an_idempotency_key() -> Result<()> {
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 fn shutdown_fails_if_a_peer_has_not_copied_the_data() -> Result<()> {
     let cluster = fresh_cluster("stranded");
-    let mut process = up(&cluster)?;
+    let mut process = up(&cluster, &["--broker-log=false"])?;
     let mut client = RawHttpClient::new(process.url())?;
     ensure!(client.send("POST", "/v1/data/gset/k", &[], br#"{"add":[1]}"#)?.status == 200);
     process.signal("STOP")?;
-    let node = NodeProcess::start(&cluster, "new", &[])?;
+    let node = NodeProcess::start(&cluster, "new", &["--broker-log=false"])?;
     await_that("the new replica has repeated its request", || {
         Ok(node.client()?.get("/v1/status")?.json()?["repair"]["asked"].as_u64() > Some(1))
     })?;

@@ -155,6 +155,10 @@ fn spin_store_is_resealed_and_requires_its_key() -> Result<()> {
     // Ignore read errors, since the application creates and deletes files concurrently.
     await_that("the store is sealed", || Ok(contents(&state.state()).is_ok_and(|all| !contains_key_name(&all))))?;
     expect(sealing.url(), WRITE, &[], 200, NAME)?;
+    let snapshot = || anyhow::Ok(send_request(sealing.url(), "GET /v1/status", &[])?.json()?["log"]["snapshot"].take());
+    let unsealed = snapshot()?;
+    expect(sealing.url(), "POST /v1/snapshot", &[], 204, "")?;
+    await_that("the log has a sealed snapshot", || Ok(snapshot()? != unsealed))?;
     sealing.kill()?;
     let lacking = start(OLD)?;
     for request in [READ, WRITE] {

@@ -119,7 +119,8 @@ fn start_with_dropped_connection(state: &SpinStateDirectory) -> Result<Option<Sp
 fn first_write_is_confirmed_although_the_connection_died_during_the_load() -> Result<()> {
     let (cluster, state, proxy) = (fresh_cluster("spin"), SpinStateDirectory::new()?, super::broker_proxy()?);
     let broker = super::proxy_variables(&proxy)?;
-    let mut variables = vec![("cluster", &*cluster)];
+    // The bootstrap needs a new connection, which takes longer than a request waits by default.
+    let mut variables = vec![("cluster", &*cluster), ("fill_ms", "30000")];
     variables.extend(broker.iter().map(|(name, value)| (*name, &**value)));
     let application = SpinApplication::start_with(SpinRuntime::Emulator, &state, &variables, &[])?;
     application.stall_store(true)?;

@@ -370,6 +370,8 @@ fn write_stored_in_outage_is_published_by_another_instance() -> Result<()> {
     let on_the_store = || SpinApplication::start_with(SpinRuntime::Emulator, &state, &variables, &[]);
     let (survivor, writer) = (on_the_store()?, on_the_store()?);
     survivor.begin_linger(120)?;
+    // An instance with an empty store would reject the write.
+    survivor.client()?.send("POST", "/v1/data/gset/earlier", &[], br#"{"add":[1]}"#)?.value()?;
     settle(&[&survivor], &[&node])?;
 
     proxy.cut();
@@ -429,7 +431,7 @@ fn invalid_setting_error_names_the_variable() -> Result<()> {
 fn log_enabled_later_receives_the_stored_state() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let state = SpinStateDirectory::new()?;
-    let application = start(&cluster, &state, &[])?;
+    let application = start(&cluster, &state, &[("broker_log", "false")])?;
     add(&application, "x")?.value()?;
     application.kill()?;
     let application = start(&cluster, &state, &[("log_mib", "16")])?;

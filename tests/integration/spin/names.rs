@@ -77,12 +77,12 @@ fn error_for_an_unresolved_name_says_what_to_set() -> Result<()> {
     // The kernel accepts connections for this listener, but nothing ever responds.
     let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let (silent_address, empty) = (silent.local_addr()?.to_string(), TestDnsServer::start(Vec::new())?);
-    // Only a missing setting rejects the request. DNS failures are outages, so the write is kept.
+    // A missing setting stops the replica. DNS failures are outages, in which it cannot bootstrap.
     let cases = [
         (vec![], "no_replica", "Spin does not look up names"),
         (vec![("broker_address", "mq.dayfly.test:5672")], "no_replica", "Spin does not look up names"),
-        (vec![("dns_address", &*empty.address)], "unconfirmed", "no such name"),
-        (vec![("dns_address", &*silent_address)], "unconfirmed", "did not respond"),
+        (vec![("dns_address", &*empty.address)], "not_yet", "no such name"),
+        (vec![("dns_address", &*silent_address)], "not_yet", "did not respond"),
     ];
     SpinRuntime::on_each(|runtime| {
         let check = |(variables, code, cause): &(Vec<(&str, &str)>, &str, &str)| {

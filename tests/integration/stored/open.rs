@@ -75,7 +75,9 @@ pub fn start_on_bucket_log(fixture: &Fixture, s3: &S3, extra: &[&str]) -> Result
 /// Opens the npm package's data directory with an embedded replica that has no peers.
 pub fn embedded(fixture: &Fixture, moment: OpenTime) -> Result<()> {
     let data = TemporaryCopy::of(&fixture.stored(EMBEDDED))?;
-    let replica = embedded::start(&fixture.cluster(EMBEDDED), "alone", &fixture.with_key(&["--data", data.path()?]))?;
+    // Several tests use this cluster's name, and a log would pass data between them.
+    let arguments = ["--data", data.path()?, "--broker-log=false"];
+    let replica = embedded::start(&fixture.cluster(EMBEDDED), "alone", &fixture.with_key(&arguments))?;
     replica.await_ready()?;
     fixture.verify(EMBEDDED, replica.url(), moment)?;
     replica.leave()
@@ -201,7 +203,9 @@ pub fn spin(fixture: &Fixture, moment: OpenTime) -> Result<()> {
     for pair in pairs {
         store.set(&pair.key, pair.value)?;
     }
-    let variables: Vec<(&str, &str)> = fixture.key().map(|key| ("cluster_keys", key)).into_iter().collect();
+    // Several tests use this cluster's name, and a log would pass data between them.
+    let mut variables = vec![("broker_log", "false")];
+    variables.extend(fixture.key().map(|key| ("cluster_keys", key)));
     let application = SpinApplication::start(SpinRuntime::Emulator, &cluster, &state, &variables)?;
     application.await_bootstrap()?;
     fixture.verify("spin", application.url(), moment)

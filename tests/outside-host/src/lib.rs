@@ -30,6 +30,11 @@ pub mod engine {
 const PATH: &str = "/v1/data/gcounter/visits";
 const INCREMENT: &[u8] = br#"{"increment":3}"#;
 
+/// Returns the headers for a request that does not wait for the replica's bootstrap.
+fn accept_incomplete() -> Vec<(String, String)> {
+    vec![("prefer".to_owned(), "incomplete=accept".to_owned())]
+}
+
 /// Increments a counter on the engine, with checkpoints in memory, and returns the response body.
 pub async fn write_on_the_engine(component: &[u8]) -> Result<Vec<u8>, Box<dyn Error>> {
     use engine::contract::Request;
@@ -40,7 +45,8 @@ pub async fn write_on_the_engine(component: &[u8]) -> Result<Vec<u8>, Box<dyn Er
     let options = ReplicaOptions { vault: Some(vault), ..ReplicaOptions::standing(usual_config("outside")) };
     let replica = Replica::start(&runtime, Arc::new(Bus::new(BusConfig::default())), SystemWorld, options).await?;
     let (method, path, body) = ("POST".to_owned(), PATH.to_owned(), INCREMENT.to_vec());
-    let response = replica.invoke(Request { method, path, query: String::new(), headers: Vec::new(), body }).await?;
+    let response =
+        replica.invoke(Request { method, path, query: String::new(), headers: accept_incomplete(), body }).await?;
     replica.leave().await;
     Ok(response.body)
 }
@@ -62,7 +68,8 @@ pub fn write_on_the_core() -> Result<Vec<u8>, Box<dyn Error>> {
     let (mut replica, _) = Replica::start(Config::usual("outside"), turn)?;
     replica.wake(turn.now.plus_ms(60_000), turn);
     let (method, path, body) = ("POST".to_owned(), PATH.to_owned(), INCREMENT.to_vec());
-    let response = replica.invoke(&Request { method, path, query: String::new(), headers: Vec::new(), body }, turn);
+    let response =
+        replica.invoke(&Request { method, path, query: String::new(), headers: accept_incomplete(), body }, turn);
     let frames = replica.send_burst(turn).frames;
     let receipts: Vec<_> = frames.iter().map(|frame| Receipt { id: frame.id, verdict: Verdict::Confirmed }).collect();
     replica.settle(&receipts, turn);

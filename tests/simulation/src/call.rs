@@ -234,11 +234,11 @@ impl SimCluster<'_> {
     }
 
     /// Sends a request to a node and traces the response. The caller must apply the effects.
-    ///
-    /// Clients accept incomplete data, so that writes also race with a bootstrap.
     pub fn invoke(&mut self, id: SimNodeId, request: &Request) -> Result<Response> {
         let request = &mut request.clone();
-        request.headers.push(("prefer".into(), "incomplete=accept".into()));
+        if self.plan.accepts_incomplete {
+            request.headers.push(("prefer".into(), "incomplete=accept".into()));
+        }
         let response = self.call(id, "invoke", |instance, now| instance.invoke(now, request))?;
         self.trace.response(&response);
         if self.plan.checks_contract {

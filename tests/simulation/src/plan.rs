@@ -83,6 +83,8 @@ pub struct SimPlan {
     pub transmits_shares: bool,
     /// Whether each node's effects are checked by its `ContractChecker`.
     pub checks_contract: bool,
+    /// Whether every request accepts incomplete data, so that writes also race with a bootstrap.
+    pub accepts_incomplete: bool,
     /// The number of dots at a replica above which the run fails, if it has such a limit.
     pub dots_max: Option<u64>,
     /// The configuration shared by all replicas.
@@ -205,6 +207,7 @@ impl SimPlan {
             is_broker_ordered: false,
             transmits_shares: false,
             checks_contract: false,
+            accepts_incomplete: true,
             dots_max: None,
         }
     }

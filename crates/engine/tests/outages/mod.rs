@@ -169,15 +169,6 @@ async fn log_replay_restarts_after_failure() {
     assert_eq!(replayed_count(&replica).await, 256 + 600);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn missing_log_replays_as_empty() {
-    let cluster = OutageCluster::new();
-    let bus = Arc::new(Bus::new(BusConfig::default()));
-    let replica =
-        Replica::start(&log_counter_runtime(), bus, SystemWorld, cluster.options.clone()).await.expect("it starts");
-    assert_eq!(replayed_count(&replica).await, 0);
-}
-
 #[tokio::test]
 async fn bus_log_keeps_newest_messages_within_limit() {
     let bus = Bus::new(BusConfig { log_bytes: 10 * (1_000 + 210), ..BusConfig::default() });

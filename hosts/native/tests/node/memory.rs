@@ -56,7 +56,8 @@ fn node_restarts_instance_after_out_of_memory() {
     let _cleanup = Cleanup(cluster.clone());
     // Writes from peers are merged regardless of `--store-mib`, so a peer with a higher limit can
     // exhaust the small node's memory.
-    let (small, large) = (node(&cluster, "a", &["--store-mib", "1"]), node(&cluster, "b", &["--store-mib", "128"]));
+    let start = |name, store_mib| node(&cluster, name, &["--store-mib", store_mib, "--broker-log=false"]);
+    let (small, large) = (start("a", "1"), start("b", "128"));
     for process in [&small, &large] {
         wait_for(|| process.get("/readyz").status == 200, || process.get("/readyz").text());
     }

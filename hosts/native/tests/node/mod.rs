@@ -96,7 +96,7 @@ fn nodes_replicate_writes_and_report_health() {
     let report: Value = serde_json::from_slice(&purged.stdout).expect("JSON");
     let names: Vec<&str> =
         report["removed"].as_array().expect("a list").iter().filter_map(|found| found["name"].as_str()).collect();
-    let left = ["everyone", "anyone", "combiner"].map(|what| format!("dayfly.{cluster}.{what}"));
+    let left = ["everyone", "anyone", "combiner", "log"].map(|what| format!("dayfly.{cluster}.{what}"));
     assert_eq!(names, left);
 }
 

@@ -77,7 +77,7 @@ fn a_failed_save_is_reported_and_the_next_one_is_complete() {
     assert_eq!(earlier.send("POST", "/v1/data/gset/old", &json!({"add": [1]})).status, 200);
     assert_eq!(earlier.run(&["save"]).1, "saved 1 replica\n");
     drop(earlier);
-    let cluster = start(&data, &["--replicas", "1"]);
+    let cluster = start(&data, &["--replicas", "1", "--confirm", "broker"]);
     assert_eq!(cluster.run(&["save"]).0, 0);
     fs::remove_dir_all(data.join("local-1")).expect("it can be removed");
     assert_eq!(increment(&cluster).status, 200);

@@ -253,7 +253,8 @@ fn failing_saves_fail_readiness_check() {
     let (log, writer) = io::pipe().expect("there are pipes");
     let mut program = Command::new(env!("CARGO_BIN_EXE_dayfly"));
     program.stderr(writer);
-    let cluster = UpTestCluster::start_as(program, &["--replicas", "3", "--data", &data, "--save-seconds", "0.1"]);
+    let arguments = ["--replicas", "3", "--data", &data, "--confirm", "broker", "--save-seconds", "0.1"];
+    let cluster = UpTestCluster::start_as(program, &arguments);
     cluster.wait_for_response("/readyz", |response| response.status == 200);
     limit_file_size(&cluster, "0");
     assert_eq!(increment(&cluster), 200);

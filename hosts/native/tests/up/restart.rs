@@ -161,9 +161,14 @@ fn stored_keys_are_readable_right_after_restart() {
 fn clients_and_log_report_checkpoint_loading() {
     let directory = RestartDataDirectory::new("loading");
     let left = directory.0.path().join("local-1");
-    fs::create_dir(&left).expect("it can be made");
-    fs::write(left.join("lock"), "").expect("it can be written");
-    make_pipe(&left.join("slow.part"));
+    let earlier = UpTestCluster::start(&["--replicas", "1", "--data", directory.path_str()]);
+    assert_eq!(earlier.send("POST", "/v1/data/gset/old", &serde_json::json!({"add": [1]})).status, 200);
+    earlier.stop("INT");
+    let files = fs::read_dir(&left).expect("it is there").filter_map(Result::ok).map(|entry| entry.path());
+    let part = files.filter(|path| path.extension().is_some_and(|found| found == "part")).min().expect("a part");
+    let contents = fs::read(&part).expect("it is there");
+    fs::remove_file(&part).expect("it is there");
+    make_pipe(&part);
     let mut cluster = UpProcessWithStderr::start(&["--replicas", "2", "--data", directory.path_str()]);
     let line = cluster.wait_for_stderr("still being loaded");
     let url = line.split_whitespace().find(|word| word.starts_with("http://")).expect("it names its URL");
@@ -180,12 +185,11 @@ fn clients_and_log_report_checkpoint_loading() {
     page.write(format!("GET {VISITS} HTTP/1.1\r\nhost: localhost\r\naccept: text/event-stream\r\n\r\n").as_bytes());
     let mut lines = BufReader::new(page.stream).lines().map_while(Result::ok);
     assert_eq!(lines.next().as_deref(), Some("HTTP/1.1 200 OK"));
-    let directories = fs::read_dir(directory.0.path()).expect("it is there").filter_map(Result::ok);
-    let pipe = directories.map(|entry| entry.path().join("slow.part")).find(|path| path.exists()).expect("it is there");
-    // Open and close the FIFO's write end, so that the blocked read returns empty and loading
-    // continues.
-    let writer = File::options().write(true).open(&pipe).expect("the FIFO has a reader");
-    fs::remove_file(&pipe).expect("it is there");
+    // The blocked read gets the contents through the FIFO, and later reads find an ordinary file.
+    let mut writer = File::options().write(true).open(&part).expect("the FIFO has a reader");
+    fs::remove_file(&part).expect("it is there");
+    fs::write(&part, &contents).expect("it can be written");
+    std::io::Write::write_all(&mut writer, &contents).expect("the FIFO has a reader");
     drop(writer);
     let address = cluster.address();
     assert_eq!(address, listening);
@@ -226,8 +230,8 @@ struct HangingDisk {
 
 impl HangingDisk {
     fn new(directory: &RestartDataDirectory) -> (UpProcessWithStderr, Self) {
-        let mut cluster =
-            UpProcessWithStderr::start(&["--replicas", "1", "--data", directory.path_str(), "--save-seconds", "0.2"]);
+        let arguments = ["--replicas", "1", "--data", directory.path_str(), "--confirm=broker", "--save-seconds=0.2"];
+        let mut cluster = UpProcessWithStderr::start(&arguments);
         let address = cluster.address();
         let add = |amount: u32| {
             assert_eq!(send_request(address, "POST", VISITS, &format!(r#"{{"increment":{amount}}}"#)).status, 200);
