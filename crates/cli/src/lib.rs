@@ -6,6 +6,7 @@
 mod backup;
 mod client;
 mod conformance;
+mod input;
 mod keep;
 mod load;
 pub mod pricing;

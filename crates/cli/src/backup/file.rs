@@ -1,7 +1,7 @@
 //! Reads the lines of an export file in batches, and detects a file that was cut off.
 
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -9,16 +9,14 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::Failure;
-
-/// Bounds the memory used for input without line breaks. Exported lines are far shorter.
-const LINE_MAX_BYTES: u64 = 1 << 20;
+use crate::input::{InputLine, LineReader};
 
 const FOREIGN: &str = "the file is not from `dayfly export`; for data from Redis, Workers KV or elsewhere, see docs/guides/moving-data.md";
 
 /// A non-blank line, without its line ending.
 pub struct BackupLine {
     pub number: u64,
-    /// The file offset after this line.
+    /// The offset after this line, in UTF-8.
     pub end: u64,
     pub text: String,
 }
@@ -68,22 +66,19 @@ pub fn open(path: &Path) -> anyhow::Result<File> {
 }
 
 /// Reads the lines from the start of `input`.
-pub fn lines(mut input: impl Read + Seek) -> io::Result<impl Iterator<Item = anyhow::Result<BackupLine>>> {
+pub fn lines(mut input: impl Read + Seek) -> anyhow::Result<impl Iterator<Item = anyhow::Result<BackupLine>>> {
     input.rewind()?;
-    let (mut input, mut number, mut end) = (BufReader::new(input), 0, 0);
+    let (mut input, mut end) = (LineReader::new(input)?, 0);
     let mut next = move || loop {
-        let mut bytes = Vec::new();
-        let length = input.by_ref().take(LINE_MAX_BYTES).read_until(b'\n', &mut bytes)? as u64;
-        (number, end) = (number + 1, end + length);
-        let text = match &bytes[..] {
-            [] => return Ok(None),
-            [0x1f, 0x8b, ..] => bail!("the file is compressed; use `gunzip -c FILE | dayfly import -`"),
-            [b'R', b'E', b'D', b'I', b'S', ..] if number == 1 => bail!(FOREIGN),
-            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => bail!("the file is encoded in UTF-16; save it as UTF-8"),
-            _ if number == 1 && length == LINE_MAX_BYTES => bail!(FOREIGN),
-            _ if length == LINE_MAX_BYTES => bail!("line {number} exceeds 1 MiB, so it is not from an export"),
-            bytes => str::from_utf8(bytes).map_err(|_| anyhow!("line {number} is cut off or not UTF-8"))?,
+        let Some(InputLine { number, bytes, text }) = input.next()? else { return Ok(None) };
+        end += bytes;
+        let text = match text.map(String::from_utf8) {
+            Ok(Ok(text)) => text,
+            _ if number == 1 => bail!(FOREIGN),
+            Ok(Err(_)) => bail!("line {number} is cut off or not UTF-8"),
+            Err(reason) => bail!("line {number} is {reason}, so it is not from an export"),
         };
+        // Each of several concatenated files may begin with a byte-order mark.
         let text = text.trim_start_matches('\u{feff}').trim();
         if !text.is_empty() {
             return Ok(Some(BackupLine { number, end, text: text.to_owned() }));

@@ -89,7 +89,7 @@ pub fn run(args: &ImportArgs) -> anyhow::Result<()> {
     let mut client = JobClient::new(&args.request)?;
     let input = file::open(&args.file)?;
     if !args.partial {
-        file::check_complete(file::lines(&input)?).context(UNCHANGED)?;
+        file::lines(&input).and_then(file::check_complete).context(UNCHANGED)?;
     }
     let mut pass = |pass| run_pass(&mut client, &input, pass, args.quiet);
     let mut totals = pass(ImportPass::Check).context(UNCHANGED)?;

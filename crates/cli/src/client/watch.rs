@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::arguments::ClusterArgs;
 use super::exact::ExactJson;
 use super::http::ClusterClient;
-use super::text::escaped;
+use super::text::{escaped, printable};
 use super::watch_many::{self, WatchTarget};
 use super::{Failure, path};
 
@@ -108,10 +108,14 @@ pub fn watch(args: &WatchArgs) -> anyhow::Result<()> {
             )
             .into());
         };
-        targets.push(WatchTarget { label: format!("{type_name} {key}"), path: path::data(type_name, key) });
+        targets
+            .push(WatchTarget { label: format!("{type_name} {}", printable(key)), path: path::data(type_name, key) });
     }
     for name in &args.view {
-        targets.push(WatchTarget { label: format!("view {name}"), path: format!("/v1/views/{}", path::segment(name)) });
+        targets.push(WatchTarget {
+            label: format!("view {}", printable(name)),
+            path: format!("/v1/views/{}", path::segment(name)),
+        });
     }
     match &targets[..] {
         [only] => follow(&only.path, &args.follow),

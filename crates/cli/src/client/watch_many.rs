@@ -12,13 +12,12 @@ use serde_json::value::RawValue;
 use super::Failure;
 use super::error_response::HttpErrorResponse;
 use super::http::{ClusterClient, ClusterRequest};
-use super::text::escaped;
 use super::watch::{self, FollowArgs, WatchOutage};
 
 /// The least time from one poll to the next.
 const PACE: Duration = Duration::from_millis(25);
 
-/// A read to watch. `label` starts each of its lines.
+/// A read to watch. `label` starts each of its lines, and has no control characters.
 #[derive(Clone)]
 pub struct WatchTarget {
     pub label: String,
@@ -57,7 +56,7 @@ pub fn follow(targets: Vec<WatchTarget>, args: &FollowArgs) -> anyhow::Result<()
         match update {
             WatchUpdate::Changed(label, body) => {
                 if !args.json {
-                    write!(io::stdout(), "{}\t", escaped(&label))?;
+                    write!(io::stdout(), "{label}\t")?;
                 }
                 watch::print(&body, args.json)?;
                 left -= 1;
@@ -66,7 +65,7 @@ pub fn follow(targets: Vec<WatchTarget>, args: &FollowArgs) -> anyhow::Result<()
                 }
             }
             WatchUpdate::Failed(label, error) => {
-                eprintln!("dayfly: note: stopped watching {}: {error}", escaped(&label));
+                eprintln!("dayfly: note: stopped watching {label}: {error}");
                 outcome = Err(error);
             }
         }

@@ -1,24 +1,24 @@
 //! Reads CSV input, which has a header row and one operation per row. Each row is converted to the
 //! equivalent JSON line.
 
-use std::io::{self, BufReader, Chain, Cursor, Read};
+use std::io::{self, Chain, Cursor, Read};
 
 use csv::{ByteRecord, Reader, ReaderBuilder};
 
 use super::csv_header::{CsvColumns, CsvPreamble};
-use super::csv_number::DecimalSeparator;
-use super::csv_row::CsvDialect;
-use super::line::{InputLine, LINE_BYTES};
+use super::csv_row::{CsvDialect, CsvOptions, Table};
 use super::quotes::QuoteCheckingReader;
-use crate::client::text::counted;
+use crate::client::text::{counted, excerpt};
+use crate::input::{self, InputLine, LINE_BYTES, TextReader};
 
 /// The header's line, followed by the rest of the input.
-type FromHeader<R> = Chain<Cursor<Vec<u8>>, BufReader<R>>;
+type FromHeader<R> = Chain<Cursor<Vec<u8>>, TextReader<R>>;
 
 pub struct CsvReader<R> {
     rows: Reader<QuoteCheckingReader<FromHeader<R>>>,
     dialect: CsvDialect,
     columns: CsvColumns,
+    table: Option<Table>,
     /// Whether the header has a space after each separator, which is then stripped from all rows.
     is_spaced: bool,
     /// The number of cells in the header, including unnamed ones.
@@ -32,13 +32,15 @@ pub struct CsvReader<R> {
     /// Remarks for the user that have not been printed yet.
     pub notes: Vec<String>,
     has_noted_number: bool,
+    has_noted_key: bool,
 }
 
 impl<R: Read> CsvReader<R> {
     /// Reads the input up to the header, which counts as a row.
-    pub fn new(input: R, decimal: Option<DecimalSeparator>) -> io::Result<Self> {
-        let mut input = BufReader::new(input);
-        let CsvPreamble { header, separator, skipped_bytes, title_rows } = CsvPreamble::read(&mut input)?;
+    pub fn new(input: R, CsvOptions { decimal, table }: CsvOptions) -> io::Result<Self> {
+        let mut input = input::text(input)?;
+        let CsvPreamble { header, separator, skipped_bytes, title_rows } =
+            CsvPreamble::read(&mut input, table.as_ref())?;
         let mut rows = ReaderBuilder::new()
             .delimiter(separator)
             .flexible(true)
@@ -48,7 +50,7 @@ impl<R: Read> CsvReader<R> {
         rows.read_byte_record(&mut row)?;
         let at = rows.position().byte();
         rows.get_mut().check(at, separator).map_err(|reason| io::Error::other(format!("in the header, {reason}")))?;
-        let columns = CsvColumns::of(&row)?;
+        let columns = CsvColumns::of(&row, table.as_ref())?;
         let mut notes = Vec::from_iter(columns.ignored.iter().map(|name| format!("ignoring the column {name:?}")));
         notes.extend((title_rows > 0).then(|| format!("ignoring {} above the header", counted(title_rows, "row"))));
         Ok(Self {
@@ -56,6 +58,7 @@ impl<R: Read> CsvReader<R> {
             dialect: CsvDialect { separator, decimal, ignores_columns: !columns.ignored.is_empty() },
             is_spaced: row.iter().take(columns.named).skip(1).all(|name| name.starts_with(b" ")),
             columns,
+            table,
             width: row.len(),
             row,
             skipped_bytes: skipped_bytes + at,
@@ -63,6 +66,7 @@ impl<R: Read> CsvReader<R> {
             number: title_rows + 1,
             notes,
             has_noted_number: false,
+            has_noted_key: false,
         })
     }
 
@@ -118,7 +122,17 @@ impl<R: Read> CsvReader<R> {
             let bytes = bytes.strip_prefix(b" ").filter(|_| self.is_spaced && position > 0).unwrap_or(bytes);
             *cell = Some(str::from_utf8(bytes).map_err(|_| "the row is not valid UTF-8: save the file as UTF-8")?);
         }
+        if let (Some(table), true) = (&self.table, cells.iter().flatten().any(|cell| !cell.trim().is_empty())) {
+            (cells[0], cells[2]) = (Some(table.type_name.as_str()), Some(table.operation()));
+        }
         let operation = self.dialect.operation(cells)?;
+        if let (false, [_, Some(key), ..]) = (self.has_noted_key || operation.is_empty(), cells)
+            && key.trim() != key
+        {
+            let (number, key) = (self.number, excerpt(key, 40));
+            self.notes.push(format!("line {number}: keys like \"{key}\" keep the spaces around them"));
+            self.has_noted_key = true;
+        }
         if let (false, [_, _, _, Some(value), ..]) = (self.has_noted_number, cells)
             && let Some(note) = self.dialect.number_note(value)
         {
@@ -135,15 +149,16 @@ mod tests {
 
     use super::*;
     use crate::client::text::grouped;
+    use crate::load::csv_number::DecimalSeparator;
 
     fn read(table: &str) -> io::Result<Vec<(u64, Result<String, String>)>> {
-        let mut reader = CsvReader::new(table.as_bytes(), None)?;
+        let mut reader = CsvReader::new(table.as_bytes(), CsvOptions::default())?;
         let (mut rows, mut bytes) = (Vec::new(), 0);
         while let Some(line) = reader.next()? {
             bytes += line.bytes;
             rows.push((line.number, line.text.map(|text| String::from_utf8(text).expect("UTF-8"))));
         }
-        assert_eq!(bytes, table.len() as u64, "every byte belongs to a row");
+        assert_eq!(bytes, table.trim_start_matches('\u{feff}').len() as u64, "every byte belongs to a row");
         Ok(rows)
     }
 
@@ -182,6 +197,39 @@ mod tests {
     }
 
     #[test]
+    fn python_booleans_and_bare_fractions_keep_their_meaning() {
+        for (cell, json) in [
+            ("True", "true"),
+            ("False", "false"),
+            (".75", "0.75"),
+            ("-.500", "-0.5"),
+            (".0", "0"),
+            (".", r#"".""#),
+            (".7z", r#"".7z""#),
+            ("Truer", r#""Truer""#),
+        ] {
+            let rows = read(&format!("type,key,operation,value\nivar,k,set,{cell}\n")).expect("valid CSV");
+            assert_eq!(rows, [(2, Ok(format!(r#"{{"type":"ivar","key":"k","set":{json}}}"#)))]);
+        }
+    }
+
+    #[test]
+    fn ordinary_table_loads_by_the_names_of_two_columns() {
+        let text = "Census\ntype;Town name;expiry;People\ncity;Northby ;1;1200\n;;;\n";
+        for (type_name, write) in [("lwwregister", r#""set":1200"#), ("gcounter", r#""increment":1200"#)] {
+            let table =
+                Table { key_column: "town name".into(), value_column: "people".into(), type_name: type_name.into() };
+            let options = CsvOptions { decimal: None, table: Some(table) };
+            let mut reader = CsvReader::new(text.as_bytes(), options).expect("valid CSV");
+            let rows =
+                std::iter::from_fn(|| reader.next().expect("valid CSV")).map(|line| line.text.expect("valid row"));
+            let expected = format!(r#"{{"type":"{type_name}","key":"Northby ",{write}}}"#);
+            assert_eq!(Vec::from_iter(rows), [expected.into_bytes(), Vec::new()]);
+            assert!(reader.notes.last().is_some_and(|note| note.starts_with("line 3: keys like \"Northby \"")));
+        }
+    }
+
+    #[test]
     fn column_order_and_separator_are_detected() {
         for table in [
             "\u{feff}Key;Value;Type;Operation\nn;3;gcounter;increment\n",
@@ -201,7 +249,7 @@ mod tests {
     #[test]
     fn ttls_are_converted_and_ignored_input_is_noted() {
         let table = "Prices\ntype;key;operation;value;TTL;Expires at;notes\ngset;s;add;1,5;60\ngset;s;add;0.125;Never\nmap;m;remove;TRUE;;7";
-        let mut reader = CsvReader::new(table.as_bytes(), None).expect("valid CSV");
+        let mut reader = CsvReader::new(table.as_bytes(), CsvOptions::default()).expect("valid CSV");
         for (number, end) in (3..).zip([
             r#""expires_in":60,"add":["1,5"]}"#,
             r#""expires_in":null,"add":[0.125]}"#,
@@ -262,7 +310,7 @@ mod tests {
         let (mut rng, mut operations) = (Rng::new(8), 0);
         for _ in 0..500 {
             let table: String = (0..20).map(|_| pieces[rng.below(pieces.len() as u64) as usize]).collect();
-            let Ok(mut reader) = CsvReader::new(table.as_bytes(), None) else { continue };
+            let Ok(mut reader) = CsvReader::new(table.as_bytes(), CsvOptions::default()) else { continue };
             while let Some(line) = reader.next().expect("a slice can be read") {
                 let Some(text) = line.text.ok().filter(|text| !text.is_empty()) else { continue };
                 assert!(serde_json::from_slice::<serde_json::Value>(&text).is_ok(), "{table:?}");
@@ -280,8 +328,9 @@ mod tests {
             ("type,key,operation,value,TTL (min)\n", "looks like a TTL"),
             ("type,key,operation,value,Value\n", "appears twice"),
             ("type,key,operation,value,\"notes\ngset,s,add,1\n", "is not closed"),
-            ("{\"type\":\"gcounter\",\"key\":\"n\",\"increment\":1}\n", "no header"),
-            ("t\0y\0p\0e\0", "UTF-16"),
+            ("{\"type\":\"gcounter\",\"key\":\"n\",\"increment\":1}\n", "the first row is `{"),
+            ("town,people\nNorthby,1200\n", "--key-column"),
+            ("t\0y\0p\0e\0", "not text"),
         ] {
             let error = read(table).expect_err(table).to_string();
             assert!(error.contains(part), "{table:?}: {error}");

@@ -8,6 +8,32 @@ use crate::client::text::excerpt;
 
 const DECIMAL_ADVICE: &str = "use --decimal comma for numbers like 1.200,5 or --decimal point for numbers like 1,200.5";
 
+/// How the user wants a CSV file to be read.
+#[derive(Clone, Debug, Default)]
+pub struct CsvOptions {
+    pub decimal: Option<DecimalSeparator>,
+    pub table: Option<Table>,
+}
+
+/// An ordinary table, each of whose rows writes one value to a key of the same type.
+#[derive(Clone, Debug)]
+pub struct Table {
+    pub key_column: String,
+    pub value_column: String,
+    pub type_name: String,
+}
+
+impl Table {
+    /// Returns the operation that writes a value to the table's type.
+    pub fn operation(&self) -> &'static str {
+        match &self.type_name {
+            name if name.ends_with("counter") => "increment",
+            name if name.ends_with("set") => "add",
+            _ => "set",
+        }
+    }
+}
+
 /// The properties of a file that affect the meaning of its cells.
 pub struct CsvDialect {
     pub separator: u8,
@@ -66,8 +92,8 @@ impl CsvDialect {
             number if takes_number => self.required_number(number)?,
             // The cell is a field name or JSON, and is not subject to a spreadsheet's formatting.
             _ if type_name == "map" => cell.to_owned(),
-            // Spreadsheets export booleans in upper case.
-            "TRUE" | "FALSE" => cell.to_ascii_lowercase(),
+            // Spreadsheets and Python spell booleans with capitals.
+            "TRUE" | "FALSE" | "True" | "False" => cell.to_ascii_lowercase(),
             trimmed => self.number(trimmed)?.unwrap_or_else(|| cell.to_owned()),
         }))
     }
@@ -106,6 +132,9 @@ impl CsvDialect {
     /// Converts a number according to `--decimal`. Without that flag, only checks that reading the
     /// cell as JSON cannot give another number than the spreadsheet showed.
     fn number(&self, cell: &str) -> Result<Option<String>, String> {
+        if let Some(number) = bare_fraction(cell, if self.decimal == Some(Comma) { ',' } else { '.' }) {
+            return Ok(Some(number));
+        }
         if let Some(decimal) = self.decimal {
             return Ok(decimal.read(cell));
         }
@@ -118,6 +147,13 @@ impl CsvDialect {
         }
         Ok(None)
     }
+}
+
+/// Converts a number without its leading zero, such as `.75`, to JSON.
+fn bare_fraction(cell: &str, decimal: char) -> Option<String> {
+    let (sign, rest) = cell.strip_prefix('-').map_or(("", cell), |rest| ("-", rest));
+    let digits = rest.strip_prefix(decimal).filter(|it| !it.is_empty() && it.bytes().all(|it| it.is_ascii_digit()))?;
+    Some(format!("{sign}0.{digits}").trim_end_matches('0').trim_end_matches('.').to_owned())
 }
 
 /// Returns whether `cell` is a number in some locale, but not in JSON.

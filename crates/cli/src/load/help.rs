@@ -17,6 +17,7 @@ File format:
   The column ttl (seconds) is optional, and so is expires_at (milliseconds since 1970). Other columns are
   ignored. The separator is detected from the header or a sep= line. Unless it is a comma, a number such as
   1.200 is ambiguous and needs --decimal.
+  For any other table, name two of its columns with --key-column and --value-column.
   In both formats, writes and map fields whose expires_at has passed are skipped and counted.
 
 Bad lines:
@@ -73,6 +74,7 @@ Examples:
   dayfly load operations.jsonl
   dayfly load operations.jsonl --from-line 1201
   dayfly load operations.jsonl --mark loaded:operations.jsonl
+  dayfly load towns.csv --key-column town --value-column people
   zcat big.jsonl.gz | dayfly load - --connections 4 --json
 
 Exit codes:

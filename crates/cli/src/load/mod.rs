@@ -15,7 +15,6 @@ mod csv_row;
 mod expired;
 mod help;
 mod item;
-mod line;
 mod mark;
 mod outcome;
 mod quotes;
@@ -47,6 +46,7 @@ use crate::client::http::{ClusterClient, ClusterRequest, TransportError};
 use crate::client::other_types::WrittenKeys;
 use batch::{Batch, Batcher};
 use csv_number::DecimalSeparator;
+use csv_row::{CsvOptions, Table};
 use mark::{MarkError, ProgressMark};
 use reader::{LoadFormat, ReaderMessage};
 use sender::{BatchSender, LoadState};
@@ -55,6 +55,23 @@ use summary::{LoadCounts, LoadSummary};
 use tracker::LineTracker;
 
 const LINGER: Duration = Duration::from_millis(50);
+
+/// The types to which one value can be written. The first is the default.
+const TABLE_TYPES: [&str; 13] = [
+    "lwwregister",
+    "mvregister",
+    "maxregister",
+    "minregister",
+    "ivar",
+    "gcounter",
+    "pncounter",
+    "bcounter",
+    "lexcounter",
+    "gset",
+    "orset",
+    "rwset",
+    "twopset",
+];
 
 /// Progress templates: a bar for a file of known size, and a spinner for a pipe.
 const BAR: &str = "{wide_bar} {percent:>3}%  {msg}  {elapsed}, {eta} left";
@@ -71,6 +88,20 @@ pub struct LoadArgs {
     /// .csv and .tsv files). Each row counts as one line
     #[arg(long)]
     csv: bool,
+
+    /// Read an ordinary CSV table, and take each row's key from this column
+    #[arg(long, value_name = "NAME", requires = "value_column")]
+    key_column: Option<String>,
+
+    /// Take each row's value from this column
+    #[arg(long, value_name = "NAME", requires = "key_column")]
+    value_column: Option<String>,
+
+    /// Data type of the table's keys. A register is set to the value, a counter is incremented by
+    /// it, and a set gains it [default: lwwregister]
+    #[arg(long = "type", value_name = "TYPE", requires = "key_column", value_parser = TABLE_TYPES)]
+    #[arg(hide_possible_values = true)]
+    type_name: Option<String>,
 
     /// Read numbers in CSV with thousands separators and a decimal `point` (1,200.5) or `comma`
     /// (1.200,5)
@@ -149,13 +180,16 @@ fn decimal_separator(text: &str) -> Result<DecimalSeparator, &'static str> {
 
 impl LoadArgs {
     fn format(&self) -> LoadFormat {
-        if self.is_csv() { LoadFormat::Csv(self.decimal) } else { LoadFormat::Lines }
+        let type_name = self.type_name.as_deref().unwrap_or(TABLE_TYPES[0]).to_owned();
+        let columns = self.key_column.clone().zip(self.value_column.clone());
+        let table = columns.map(|(key_column, value_column)| Table { key_column, value_column, type_name });
+        if self.is_csv() { LoadFormat::Csv(CsvOptions { decimal: self.decimal, table }) } else { LoadFormat::Lines }
     }
 
     fn is_csv(&self) -> bool {
         let is_csv =
             |extension: &std::ffi::OsStr| ["csv", "tsv"].iter().any(|table| extension.eq_ignore_ascii_case(table));
-        self.csv || self.file.extension().is_some_and(is_csv)
+        self.csv || self.key_column.is_some() || self.file.extension().is_some_and(is_csv)
     }
 
     /// Returns whether an invalid line stops the load.

@@ -5,19 +5,19 @@ use std::io::{self, Read};
 use std::sync::mpsc::SyncSender;
 
 use super::csv_input::CsvReader;
-use super::csv_number::DecimalSeparator;
+use super::csv_row::CsvOptions;
 use super::item::{self, LoadOperation};
-use super::line::{InputLine, LineReader};
+use crate::input::{InputLine, LineReader};
 
 /// A group of lines is passed on once it reaches this many input bytes.
 const GROUP_BYTES: u64 = 64 * 1024;
 
 pub const GROUPS_AHEAD: usize = 4;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub enum LoadFormat {
     Lines,
-    Csv(Option<DecimalSeparator>),
+    Csv(CsvOptions),
 }
 
 /// The input of a load: JSON Lines, or CSV in which each row counts as one line.
@@ -28,10 +28,15 @@ pub enum LoadInput<R> {
 
 impl<R: Read> LoadInput<R> {
     pub fn new(input: R, format: LoadFormat) -> io::Result<Self> {
-        Ok(match format {
-            LoadFormat::Lines => Self::Lines(LineReader::new(input)),
-            LoadFormat::Csv(decimal) => Self::Csv(Box::new(CsvReader::new(input, decimal)?)),
-        })
+        match format {
+            LoadFormat::Csv(options) => Ok(Self::Csv(Box::new(CsvReader::new(input, options)?))),
+            LoadFormat::Lines => match LineReader::new(input)? {
+                lines if lines.has_array() => Err(io::Error::other(
+                    "the file is a JSON array instead of one operation per line: use `jq -c '.[]' FILE | dayfly load -`",
+                )),
+                lines => Ok(Self::Lines(lines)),
+            },
+        }
     }
 
     fn take_notes(&mut self) -> Vec<String> {

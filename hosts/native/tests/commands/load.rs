@@ -268,9 +268,11 @@ fn bom_and_crlf_are_accepted_but_utf16_is_not() {
         assert_eq!(cluster.value("gcounter", "n"), Some(json!(before + 3)), "{content:?}");
     }
     let file = TemporaryFile::with("utf-16", "");
-    let wide: Vec<u8> = "\u{feff}{}".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let wide: Vec<u8> = format!("\u{feff}{lines}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     std::fs::write(&file.0, wide).expect("it can be written");
-    run(&cluster.url(), &["load", file.path()]).assert_exit(1, &["cannot be read: the file is UTF-16"]);
+    let before = cluster.value("gcounter", "n").and_then(|n| n.as_u64()).expect("it has been loaded");
+    run(&cluster.url(), &["load", file.path()]).assert_exit(0, &[]);
+    assert_eq!(cluster.value("gcounter", "n"), Some(json!(before + 3)));
 }
 
 #[test]

@@ -271,4 +271,6 @@ fn cli_watch_and_until_report_changes() {
     assert_eq!(String::from_utf8_lossy(&waiting.wait_with_output().expect("it ends").stdout), "2\n");
     let listed = done(&["keys", "--values"]);
     assert!(listed.contains("online") && listed.contains("[\"anna\"]") && listed.contains("votes"), "{listed}");
+    let labelled = done(&["watch", "gcounter", "two\nlines", "gcounter", "votes", "--count", "2"]);
+    assert!(labelled.lines().count() == 2 && labelled.contains("gcounter \"two\\nlines\"\t"), "{labelled}");
 }

@@ -1,6 +1,8 @@
-//! Reads JSON Lines input one line at a time, using bounded memory.
+//! Reads the text that `load` and `import` are given, using bounded memory.
 
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Chain, Cursor, Read};
+
+use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
 
 /// Maximum length of an input line in bytes, excluding the newline. This is 16 times the size limit
 /// of a stored value.
@@ -8,38 +10,49 @@ pub const LINE_BYTES: usize = 1 << 20;
 
 const BUFFER_BYTES: usize = 64 * 1024;
 
-pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+const NOT_TEXT: &str =
+    "the file is not text: decompress an archive, and save a workbook or any other encoding as UTF-8";
+
+/// An input as UTF-8, without its byte-order mark.
+pub type TextReader<R> = BufReader<Chain<Cursor<Vec<u8>>, DecodeReaderBytes<R, Vec<u8>>>>;
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct InputLine {
     pub number: u64,
-    /// The line's size in the file, including the newline.
+    /// The line's size in UTF-8, including the newline.
     pub bytes: u64,
-    /// The content without the newline or a byte-order mark, or the reason why it is invalid.
+    /// The content without the newline, or the reason why it is invalid.
     pub text: Result<Vec<u8>, String>,
 }
 
-/// Rejects input whose first bytes indicate UTF-16, ZIP or gzip instead of UTF-8 text.
-pub fn check_encoding(begin: &[u8]) -> io::Result<()> {
-    match begin {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] => {
-            Err(io::Error::other("the file is UTF-16: save it as UTF-8"))
-        }
-        [b'P', b'K', 3, 4, ..] => Err(io::Error::other("the file is a workbook or a ZIP archive: save it as CSV")),
-        [0x1f, 0x8b, ..] => Err(io::Error::other("the file is compressed: use `zcat FILE | dayfly load -`")),
-        _ => Ok(()),
+/// Decodes UTF-8, or UTF-16 with a byte-order mark. Fails if the first line has a null byte.
+pub fn text<R: Read>(input: R) -> io::Result<TextReader<R>> {
+    let decoder = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input);
+    let (mut decoder, mut head) = (BufReader::with_capacity(BUFFER_BYTES, decoder), Vec::new());
+    decoder.by_ref().take(BUFFER_BYTES as u64).read_until(b'\n', &mut head)?;
+    if head.contains(&0) {
+        return Err(io::Error::other(NOT_TEXT));
     }
+    head.extend(decoder.buffer());
+    let mut text = BufReader::with_capacity(BUFFER_BYTES, Cursor::new(head).chain(decoder.into_inner()));
+    text.fill_buf()?;
+    Ok(text)
 }
 
 /// A buffered line reader. The last line does not need a trailing newline.
 pub struct LineReader<R> {
-    input: BufReader<R>,
+    input: TextReader<R>,
     number: u64,
 }
 
 impl<R: Read> LineReader<R> {
-    pub fn new(input: R) -> Self {
-        Self { input: BufReader::with_capacity(BUFFER_BYTES, input), number: 0 }
+    pub fn new(input: R) -> io::Result<Self> {
+        Ok(Self { input: text(input)?, number: 0 })
+    }
+
+    /// Returns whether the input continues with `[`.
+    pub fn has_array(&self) -> bool {
+        self.input.buffer().trim_ascii_start().starts_with(b"[")
     }
 
     /// Returns whether a complete line is buffered, so that reading it will not block.
@@ -47,8 +60,7 @@ impl<R: Read> LineReader<R> {
         self.input.buffer().contains(&b'\n')
     }
 
-    /// Returns the next line, or `None` at the end of the input. Fails on the first line if the
-    /// input is UTF-16, gzip or a JSON array.
+    /// Returns the next line, or `None` at the end of the input.
     pub fn next(&mut self) -> io::Result<Option<InputLine>> {
         let mut text = Vec::new();
         let mut bytes = self.input.by_ref().take(LINE_BYTES as u64 + 1).read_until(b'\n', &mut text)?;
@@ -61,18 +73,6 @@ impl<R: Read> LineReader<R> {
             bytes += self.input.skip_until(b'\n')?;
         }
         self.number += 1;
-        if self.number == 1 {
-            check_encoding(&text)?;
-            if text.starts_with(BYTE_ORDER_MARK) {
-                text.drain(..BYTE_ORDER_MARK.len());
-            }
-            if text.trim_ascii_start().starts_with(b"[") {
-                let hint = "use `jq -c '.[]' FILE | dayfly load -`";
-                return Err(io::Error::other(format!(
-                    "the file is a JSON array instead of one operation per line: {hint}"
-                )));
-            }
-        }
         let text = if is_too_long { Err(format!("longer than {LINE_BYTES} bytes")) } else { Ok(text) };
         Ok(Some(InputLine { number: self.number, bytes: bytes as u64, text }))
     }
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     fn read(input: &[u8]) -> Vec<(u64, u64, Option<usize>)> {
-        let mut lines = LineReader::new(input);
+        let mut lines = LineReader::new(input).expect("it is text");
         let mut read = Vec::new();
         while let Some(line) = lines.next().expect("a slice can be read") {
             read.push((line.number, line.bytes, line.text.ok().map(|text| text.len())));
@@ -96,21 +96,15 @@ mod tests {
         assert_eq!(read(b""), []);
         assert_eq!(read(b"\n"), [(1, 1, Some(0))]);
         assert_eq!(read(b"ab\n\nc"), [(1, 3, Some(2)), (2, 1, Some(0)), (3, 1, Some(1))]);
-        assert_eq!(read(b"\xef\xbb\xbfab\n\xef\xbb\xbf"), [(1, 6, Some(2)), (2, 3, Some(3))]);
+        assert_eq!(read(b"\xef\xbb\xbfab\n\xef\xbb\xbf"), [(1, 3, Some(2)), (2, 3, Some(3))]);
+        assert_eq!(read(b"\xff\xfe\xe9\0\n\0c\0"), [(1, 3, Some(2)), (2, 1, Some(1))]);
+        assert_eq!(read(b"\xfe\xff\0\xe9\0\n\0c"), [(1, 3, Some(2)), (2, 1, Some(1))]);
     }
 
     #[test]
-    fn unsupported_formats_are_detected() {
-        for (input, part) in [
-            (&b"\xff\xfe{\0\"\0"[..], "UTF-16"),
-            (b"\xfe\xff\0{", "UTF-16"),
-            (b"{\0\"\0", "UTF-16"),
-            (b"\0{", "UTF-16"),
-            (b"\x1f\x8b\x08", "compressed"),
-            (b" [{\"type\":", "jq -c"),
-        ] {
-            let error = LineReader::new(input).next().expect_err("it is rejected");
-            assert!(error.to_string().contains(part), "{input:?}: {error}");
+    fn binary_input_is_rejected() {
+        for input in [&b"{\0\"\0"[..], b"\0{", b"\x1f\x8b\x08\0\0", b"PK\x03\x04\x14\0"] {
+            assert!(text(input).is_err_and(|error| error.to_string() == NOT_TEXT), "{input:?}");
         }
     }
 
@@ -126,8 +120,7 @@ mod tests {
 
     #[test]
     fn ready_requires_a_complete_buffered_line() {
-        let mut lines = LineReader::new(&b"a\nb\nc"[..]);
-        assert!(!lines.ready(), "nothing is read yet");
+        let mut lines = LineReader::new(&b"\xef\xbb\xbfa\nb\nc"[..]).expect("it is text");
         lines.next().expect("a slice can be read");
         assert!(lines.ready());
         lines.next().expect("a slice can be read");
