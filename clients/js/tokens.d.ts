@@ -15,8 +15,15 @@ export interface Grant {
   may: readonly Right[] | "all";
   /** Restricts the rights to the names that start with this text. Default: all names. */
   prefix?: string;
+  /** Restricts the rights to exactly this name, instead of a prefix. */
+  key?: string;
   /** Default: all types. */
   types?: readonly (Type | "view")[];
+  /**
+   * The bytes of memory up to which writes may fill the granted keys. Default: 1 MiB for a prefix or
+   * key in a token that has a `subject` and no `admin` right, and otherwise no limit.
+   */
+  quota?: number;
 }
 
 export interface TokenOptions {

@@ -42,16 +42,23 @@ export async function makeToken(keys, grants, options = {}) {
 }
 
 function toClaim(/** @type {Grant} */ grant) {
-  checkOptions(grant, ["may", "prefix", "types"]);
+  checkOptions(grant, ["may", "prefix", "key", "types", "quota"]);
   const may = grant.may === "all" ? RIGHTS : grant.may;
   if (!Array.isArray(may) || may.length === 0 || may.some((right) => !RIGHTS.includes(right))) {
     throw new TypeError(`may must be "all", or an array with some of ${RIGHTS.join(", ")}`);
   }
-  // A prefix that is undefined by mistake would grant every key.
-  if ("prefix" in grant && typeof grant.prefix !== "string") {
-    throw new TypeError("prefix must be a string; omit it to grant all keys");
+  // A name that is undefined by mistake would grant every key.
+  for (const name of /** @type {const} */ (["prefix", "key"])) {
+    if (name in grant && typeof grant[name] !== "string") {
+      throw new TypeError(`${name} must be a string; omit it to grant all keys`);
+    }
   }
-  return { may, prefix: grant.prefix, types: optionalList("types", grant.types) };
+  const { prefix, key, types, quota } = grant;
+  if (prefix !== undefined && key !== undefined) throw new TypeError("a grant has a prefix or a key, but not both");
+  if (quota !== undefined && !(Number.isSafeInteger(quota) && quota >= 0)) {
+    throw new TypeError("quota must be a whole number of bytes");
+  }
+  return { may, prefix, key, types: optionalList("types", types), quota };
 }
 
 function optionalList(/** @type {string} */ name, /** @type {unknown} */ list) {

@@ -84,6 +84,8 @@ pub(crate) struct ApiCall {
     /// Namespace of the idempotency key, set if the access token has a subject. For a read, a
     /// scope means that the response must not mention keys of other types.
     pub scope: Option<String>,
+    /// The access token's grants to write, if any of them has a quota.
+    pub write_grants: Vec<dayfly_crypto::AccessGrant>,
     /// Id of the write's pending request for the right to decrement a bounded counter, from the
     /// `dayfly-lease` header. The host sets the header when it retries the write.
     pub claim: Option<u64>,
@@ -195,7 +197,7 @@ impl WriteResponseKind {
 pub(crate) fn parse(request: &Request) -> Result<ApiCall, RequestError> {
     if let (query, Some(scope)) = scope::split(&request.query) {
         let call = parse_unscoped(&Request { query: query.to_owned(), ..request.clone() })?;
-        return Ok(ApiCall { scope: Some(scope.to_owned()), ..call });
+        return Ok(ApiCall { scope: scope.namespace, write_grants: scope.write_grants, ..call });
     }
     parse_unscoped(request)
 }
@@ -227,6 +229,7 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
         observed,
         idempotency_key,
         scope: None,
+        write_grants: Vec::new(),
         claim,
         broker,
         freshness,
@@ -458,6 +461,7 @@ mod tests {
             accepts_incomplete: false,
             idempotency_key: None,
             scope: None,
+            write_grants: Vec::new(),
             kind: CallKind::Status,
         };
         assert_eq!(parse(&request("GET", "/v1/status")), Ok(plain.clone()));

@@ -196,6 +196,10 @@ pub enum RequestError {
     Busy,
     #[error("the store is too full for cache entries, which must leave room within store-mib; delete some")]
     AboveStoreShare,
+    #[error("the token's quota of {} bytes for {} is used up; delete some data, or raise the grant's quota", .1, quoted(.0))]
+    QuotaExceeded(String, i64),
+    #[error("the store is too full for tokens with a quota, which must leave room within store-mib; delete some data")]
+    AboveQuotaShare,
     #[error("the store is full, at its limit store-mib; delete keys. `usage` in /v1/status shows what fills it")]
     StoreFull,
     #[error(
@@ -221,6 +225,7 @@ impl RequestError {
             Self::NoToken => (401, "no_token"),
             Self::BadToken(_) => (401, "bad_token"),
             Self::Forbidden(_) => (403, "forbidden"),
+            Self::QuotaExceeded(..) | Self::AboveQuotaShare => (403, "quota_exceeded"),
             Self::WrongKey => (503, "wrong_key"),
             Self::NoSuchKey | Self::KeyHasOtherType(_) => (404, "no_such_key"),
             Self::NoSuchPath | Self::SaveUnsupported | Self::SlashInKey => (404, "no_such_path"),

@@ -7,11 +7,14 @@ use crate::{AccessGrant, Right};
 const SUBJECT: &str = "{sub}/";
 /// The rights that a rule can grant. `admin` is excluded, because it ignores the prefix.
 const DATA_RIGHTS: [Right; 4] = [Right::Read, Right::Write, Right::Delete, Right::Watch];
+/// Precedes the number of bytes of a quota, among a rule's rights.
+const QUOTA: &str = "quota:";
 
-/// A rule such as `users/{sub}/` or `read+watch=news/`.
+/// A rule such as `users/{sub}/`, `read+watch=news/` or `write+quota:4096=votes/{sub}/`.
 pub(crate) struct GrantRule {
     may: Vec<Right>,
     prefix: String,
+    quota: Option<u64>,
 }
 
 impl GrantRule {
@@ -27,19 +30,26 @@ impl GrantRule {
         if prefix.ends_with('*') {
             return Err("must not end in *, since a prefix is not a pattern".to_owned());
         }
-        let may = match rights {
-            Some(rights) => rights.split('+').map(right).collect::<Result<_, _>>()?,
-            None if prefix.contains(SUBJECT) => DATA_RIGHTS.to_vec(),
-            None => return Err("must contain {sub}/ or list its rights, as in read+watch=news/".to_owned()),
-        };
-        Ok(Self { may, prefix: prefix.trim().to_owned() })
+        let (mut may, mut quota) = (Vec::new(), None);
+        for item in rights.into_iter().flat_map(|rights| rights.split('+')) {
+            match item.trim().strip_prefix(QUOTA) {
+                Some(bytes) => quota = Some(bytes.parse().map_err(|_| "must give its quota as a number of bytes")?),
+                None => may.push(right(item)?),
+            }
+        }
+        if may.is_empty() && !prefix.contains(SUBJECT) {
+            return Err("must contain {sub}/ or list its rights, as in read+watch=news/".to_owned());
+        }
+        let may = if may.is_empty() { DATA_RIGHTS.to_vec() } else { may };
+        Ok(Self { may, prefix: prefix.trim().to_owned(), quota })
     }
 
     /// Returns the rule's grant for a subject. The subject is escaped reversibly and then contains
     /// no slash, so the prefix of one subject never starts with that of another.
     pub(crate) fn grant(&self, subject: &str) -> AccessGrant {
         let segment = subject.replace('%', "%25").replace('/', "%2F") + "/";
-        AccessGrant { may: self.may.clone(), prefix: self.prefix.replace(SUBJECT, &segment), types: None }
+        let prefix = self.prefix.replace(SUBJECT, &segment);
+        AccessGrant { may: self.may.clone(), prefix, quota: self.quota, ..AccessGrant::default() }
     }
 }
 
@@ -60,8 +70,18 @@ mod tests {
             ("=news/", "can grant only"),
             ("news/", "list its rights"),
             ("", "list its rights"),
+            ("quota:9=news/", "list its rights"),
+            ("quota:1MB=users/{sub}/", "number of bytes"),
         ] {
             assert!(GrantRule::parse(rule).is_err_and(|error| error.contains(cause)), "{rule}");
+        }
+    }
+
+    #[test]
+    fn quota_stands_among_the_rights() {
+        for (rule, may) in [("quota:9=u/{sub}/", &DATA_RIGHTS[..]), ("write+quota:9=chat/", &[Right::Write])] {
+            let grant = GrantRule::parse(rule).unwrap().grant("a");
+            assert_eq!((&grant.may[..], grant.quota), (may, Some(9)));
         }
     }
 

@@ -13,7 +13,7 @@ use crate::text::{Text, Variables};
 pub const CODES: [(u16, &[&str]); 11] = [
     (400, &["bad_json", "bad_request", "bad_key", "unknown_type", "bad_context"]),
     (401, &["no_token", "bad_token"]),
-    (403, &["forbidden", "confirm_forbidden", "foreign_origin", "foreign_host"]),
+    (403, &["forbidden", "quota_exceeded", "confirm_forbidden", "foreign_origin", "foreign_host"]),
     (404, &["no_such_key", "no_such_view", "no_such_trigger", "no_such_path"]),
     (405, &["bad_method"]),
     (409, &["overflow", "already_set", "insufficient", "broken_view", "needs_upgrade"]),

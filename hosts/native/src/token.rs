@@ -74,8 +74,16 @@ struct MakeArgs {
     may: Vec<String>,
 
     /// Restrict the token to keys and views with this name prefix; repeatable
-    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    #[arg(long, value_name = "TEXT")]
     prefix: Vec<String>,
+
+    /// Restrict the token to the key or view with exactly this name; repeatable
+    #[arg(long, value_name = "NAME")]
+    key: Vec<String>,
+
+    /// Memory that writes may fill under each prefix or key [default: 1048576 with --subject]
+    #[arg(long, value_name = "BYTES")]
+    quota: Option<u64>,
 
     /// Restrict the token to these data types, separated by commas; use `view` for views
     #[arg(long = "type", value_name = "TYPE", value_delimiter = ',')]
@@ -133,18 +141,18 @@ fn make(args: &MakeArgs) -> Result<String, Failure> {
     let missing = "no signing key: set DAYFLY_TOKEN_KEYS or --token-keys; create a key with `dayfly token key`";
     let keys = keys(&args.given)?.ok_or_else(|| Failure::Usage(missing.to_owned()))?;
     let is_named = |right: &Right| args.may.iter().any(|name| name == "all" || *name == right.to_string());
-    let grant = |prefix: &String| AccessGrant {
-        may: Right::ALL.into_iter().filter(is_named).collect(),
-        prefix: prefix.clone(),
-        types: args.types.clone(),
-    };
+    let may = Right::ALL.into_iter().filter(is_named).collect();
+    let whole = AccessGrant { may, types: args.types.clone(), quota: args.quota, ..AccessGrant::default() };
+    let prefixes = args.prefix.iter().map(|prefix| AccessGrant { prefix: prefix.clone(), ..whole.clone() });
+    let names = args.key.iter().map(|key| AccessGrant { key: Some(key.clone()), ..whole.clone() });
+    let grants: Vec<AccessGrant> = prefixes.chain(names).collect();
     let claims = AccessClaims {
         exp: SystemWorld.now_ms().div_ceil(1_000) + args.lasts.as_secs(),
         nbf: None,
         aud: args.audience.clone(),
         sub: args.subject.as_deref().map(Into::into),
         origins: args.origin.clone(),
-        grants: args.prefix.iter().map(grant).collect(),
+        grants: if grants.is_empty() { vec![whole] } else { grants },
     };
     keys.sign(&claims).map_err(Failure::Usage)
 }
@@ -167,9 +175,11 @@ fn explain(token: &str, given: &SettingsArgs<Token>, out: &mut impl Write) -> Re
     let all_or = |list: &Option<Vec<String>>| list.as_ref().map_or("all".to_owned(), |list| list.join(", "));
     let mut line = |title: &str, text: &str| writeln!(out, "{title:<10} {}", printable(text));
     line("key", decoded.key_id().unwrap_or("not named"))?;
-    for AccessGrant { may, prefix, types } in &claims.grants {
-        let may: Vec<String> = may.iter().map(Right::to_string).collect();
-        line("may", &format!("{} (prefix: {prefix:?}; types: {})", may.join(", "), all_or(types)))?;
+    for grant in &claims.grants {
+        let may: Vec<String> = grant.may.iter().map(Right::to_string).collect();
+        let names = grant.key.as_ref().map_or(format!("prefix: {:?}", grant.prefix), |key| format!("key: {key:?}"));
+        let quota = claims.quota_of(grant).map_or(String::new(), |bytes| format!("; quota: {bytes} bytes"));
+        line("may", &format!("{} ({names}; types: {}{quota})", may.join(", "), all_or(&grant.types)))?;
     }
     if let Some(subject) = &claims.sub {
         line("subject", &subject.to_string())?;

@@ -18,7 +18,11 @@ pub fn check_us() -> Result<[f64; 2]> {
     let gate = Gate::of(&runtime.map_err(Error::msg)?).context("the runtime has no token keys")?;
     let signer = TokenKeys::parse(&private).map_err(Error::msg)?;
     let request = |user| {
-        let grant = AccessGrant { may: vec![Right::Read, Right::Write], prefix: format!("user-{user}-"), types: None };
+        let grant = AccessGrant {
+            may: vec![Right::Read, Right::Write],
+            prefix: format!("user-{user}-"),
+            ..AccessGrant::default()
+        };
         let token = signer.sign(&AccessClaims { exp: u32::MAX.into(), grants: vec![grant], ..AccessClaims::default() });
         Ok(Request {
             method: "POST".to_owned(),

@@ -17,15 +17,23 @@ Right = Literal["read", "write", "delete", "watch", "admin"]
 
 _SECRET_BYTES_MIN = 32
 _LIFETIME_MAX_SECONDS = 365 * 86_400
+# The default of `key`. A name that is None or empty by mistake must not grant every key.
+_ANY_KEY = "\0any"
 
 
 @dataclass(frozen=True)
 class Grant:
-    """Rights on the names that start with `prefix`, and have one of `types` if those are given."""
+    """Rights on the names that start with `prefix`, or on the name `key`, with one of `types` if given.
+
+    `quota` is the number of bytes up to which writes may fill those keys. It defaults to 1 MiB for
+    a prefix or key in a token that has a subject and no `admin` right.
+    """
 
     may: Sequence[Right] | Literal["all"]
     prefix: str = ""
     types: Sequence[str] | None = None
+    key: str = _ANY_KEY
+    quota: int | None = None
 
 
 def make_key() -> str:
@@ -73,7 +81,12 @@ def _to_claim(grant: Grant) -> dict[str, Any]:
     # A prefix that is None by mistake would grant every key.
     if not isinstance(grant.prefix, str):
         raise TypeError("prefix must be a str; omit it to grant all keys")
-    return _without_none({"may": may, "prefix": grant.prefix, "types": _optional_list("types", grant.types)})
+    if not isinstance(grant.key, str) or (grant.prefix and grant.key != _ANY_KEY):
+        raise TypeError("key must be a str, and cannot be combined with prefix")
+    if grant.quota is not None and not (type(grant.quota) is int and grant.quota >= 0):
+        raise TypeError("quota must be a whole number of bytes")
+    key, types = None if grant.key == _ANY_KEY else grant.key, _optional_list("types", grant.types)
+    return _without_none({"may": may, "prefix": grant.prefix, "key": key, "types": types, "quota": grant.quota})
 
 
 def _optional_list(name: str, items: Sequence[str] | None) -> list[str] | None:

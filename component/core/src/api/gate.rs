@@ -121,7 +121,7 @@ impl AuthGate {
             .into());
         }
         // Skip the check for a token with all rights, to avoid parsing a large batch twice.
-        if !Right::ALL.into_iter().all(|right| claims.permit(right, "", None)) {
+        if !Right::ALL.into_iter().all(|right| claims.permit_prefix(right, "", None)) {
             let check = |request: &Request| {
                 check_rights(&claims, request).map_err(|error| match error {
                     RequestError::Forbidden(reason) if claims.grants.is_empty() => {
@@ -213,7 +213,7 @@ fn check_rights(claims: &AccessClaims, request: &Request) -> Result<(), RequestE
                 ),
             )
         };
-        claims.permit(reading, prefix, data_type.map(DataType::name)).then_some(()).ok_or_else(error)
+        claims.permit_prefix(reading, prefix, data_type.map(DataType::name)).then_some(()).ok_or_else(error)
     };
     let as_admin = || {
         let is_admin = claims.grants.iter().any(|grant| grant.may.contains(&Right::Admin));

@@ -1,5 +1,5 @@
-//! Passes the scope of an idempotency key (a hash of the access token's subject) from the
-//! authorization gate to the replica.
+//! Passes the scope of a request from the authorization gate to the replica: the namespace of its
+//! idempotency key (a hash of the access token's subject), and the quotas of its writes.
 //!
 //! Only the gate sees the access token. Hosts forward the query string that it returns, so the
 //! scope is appended as the last parameter. The gate first removes any scope that the client sent.
@@ -7,7 +7,7 @@
 //! A read has no idempotency key. It gets a fixed scope if its access token is limited to some
 //! types, so that a 404 response does not mention keys of the other types.
 
-use dayfly_crypto::{AccessClaims, Right, fingerprint};
+use dayfly_crypto::{AccessClaims, AccessGrant, Right, fingerprint};
 
 use super::{CallKind, group, header, hex, parse};
 use crate::http::Request;
@@ -16,6 +16,28 @@ const PARAMETER: &str = "dayfly-scope=";
 /// Length of the truncated subject hash. 128 bits make it infeasible to find another subject with
 /// the same hash.
 const HASH_BYTES: usize = 16;
+/// Separates the hash from the grants, which are hex-encoded JSON.
+const SEPARATOR: char = '.';
+
+/// What the replica must know about a request's access token.
+#[derive(Debug, Default)]
+pub struct Scope {
+    /// See [`super::ApiCall::scope`].
+    pub namespace: Option<String>,
+    /// See [`super::ApiCall::write_grants`].
+    pub write_grants: Vec<AccessGrant>,
+}
+
+impl Scope {
+    fn decode(text: &str) -> Option<Self> {
+        let (hash, write_grants) = match text.split_once(SEPARATOR) {
+            Some((hash, grants)) => (hash, serde_json::from_slice(&hex::decode(grants)?).ok()?),
+            None => (text, Vec::new()),
+        };
+        let namespace = (hash.len() == 2 * HASH_BYTES).then(|| hash.to_owned());
+        (namespace.is_some() || hash.is_empty() && !write_grants.is_empty()).then_some(Self { namespace, write_grants })
+    }
+}
 
 /// Removes any client-supplied scope and, if the request needs one, appends the scope of its access
 /// token.
@@ -25,11 +47,20 @@ pub fn attach(request: &mut Request, claims: &AccessClaims) {
     }
     let may_have_key = || request.path == group::WRITES_PATH || matches!(header::idempotency_key(request), Ok(Some(_)));
     let subject = claims.sub.as_ref().filter(|_| may_have_key());
-    let scope = match subject {
+    let mut scope = match subject {
         Some(subject) => hex::encode(&fingerprint(&subject.to_string())[..HASH_BYTES]),
         None if must_hide_other_types(request, claims) => hex::encode(&[0; HASH_BYTES]),
-        None => return,
+        None => String::new(),
     };
+    if request.method == "POST" && claims.grants.iter().any(|grant| claims.quota_of(grant).is_some()) {
+        let with_quota = |grant: &AccessGrant| AccessGrant { quota: claims.quota_of(grant), ..grant.clone() };
+        let grants: Vec<AccessGrant> = claims.grants_of(Right::Write).map(with_quota).collect();
+        scope.push(SEPARATOR);
+        scope += &hex::encode(&serde_json::to_vec(&grants).expect("grants are plain data"));
+    }
+    if scope.is_empty() {
+        return;
+    }
     let separator = if request.query.is_empty() { "" } else { "&" };
     request.query = format!("{}{separator}{PARAMETER}{scope}", request.query);
 }
@@ -48,9 +79,9 @@ fn must_hide_other_types(request: &Request, claims: &AccessClaims) -> bool {
 }
 
 /// Splits a query string into the client's parameters and the trailing scope, if any.
-pub fn split(query: &str) -> (&str, Option<&str>) {
+pub fn split(query: &str) -> (&str, Option<Scope>) {
     let (rest, last) = query.rsplit_once('&').unwrap_or(("", query));
-    match last.strip_prefix(PARAMETER).filter(|scope| scope.len() == 2 * HASH_BYTES) {
+    match last.strip_prefix(PARAMETER).and_then(Scope::decode) {
         Some(scope) => (rest, Some(scope)),
         None => (query, None),
     }

@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use dayfly_crypto::AccessGrant;
+
 use super::node::writes::{AppliedWrite, FrameSharing};
 use super::{Replica, folding, idempotency, tokens, views};
 use crate::api::ReturnPreference::{Minimal, Representation, Values};
@@ -25,6 +27,7 @@ impl Replica {
     pub(super) fn write(
         &mut self,
         mut operations: Vec<(String, DataType, Operation)>,
+        grants: &[AccessGrant],
         (kind, max_bytes): (WriteResponseKind, usize),
         mut context: SessionToken,
         (observed, mut idempotency_key, claim): (Option<Rc<ObservedContext>>, Option<IdempotencyKey>, &mut Option<u64>),
@@ -68,7 +71,8 @@ impl Replica {
                 (None, vec![false; count])
             }
             None => {
-                let applied = self.check_and_apply(&mut operations, (observed, idempotency_key, claim), is_batch, turn);
+                let applied =
+                    self.check_and_apply(&mut operations, grants, (observed, idempotency_key, claim), is_batch, turn);
                 let AppliedWrite { after, changed } = applied.map_err(|error| match key.clone() {
                     Some(key) => {
                         self.idempotency.reject((&mut self.node, &mut self.fresh_reads), key, error, *claim, turn)
@@ -112,6 +116,7 @@ impl Replica {
     fn check_and_apply(
         &mut self,
         operations: &mut [(String, DataType, Operation)],
+        grants: &[AccessGrant],
         (observed, idempotency_key, claim): (Option<Rc<ObservedContext>>, Option<IdempotencyKey>, &mut Option<u64>),
         is_batch: bool,
         turn: &mut Turn<'_>,
@@ -132,7 +137,7 @@ impl Replica {
         if let ([operation], false) = (&*operations, is_batch) {
             self.deletions.admit(&self.node, operation, observed.as_ref(), *claim)?;
         }
-        self.node.apply(operations, observed.as_deref(), idempotency_key, is_batch, turn)
+        self.node.apply(operations, grants, observed.as_deref(), idempotency_key, is_batch, turn)
     }
 
     /// Validates a view or trigger definition against the local state, which request parsing cannot

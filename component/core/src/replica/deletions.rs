@@ -67,7 +67,7 @@ impl Deletions {
         let Some(Deletion { operation, observed, rest }) = self.0.pop_front() else { return };
         // The request reports any error when it applies the operation again.
         if rest.is_done() {
-            _ = node.apply(&[operation], observed.as_deref(), None, false, turn);
+            _ = node.apply(&[operation], &[], observed.as_deref(), None, false, turn);
         } else if let Ok(rest) = node.remove_slice(&rest, observed.as_deref(), turn) {
             self.0.push_front(Deletion { operation, observed, rest });
         }

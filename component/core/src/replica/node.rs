@@ -12,6 +12,7 @@ pub mod members;
 mod old_checkpoint;
 pub mod outage;
 mod overlay;
+mod quotas;
 mod writer_id;
 pub mod writes;
 

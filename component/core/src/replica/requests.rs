@@ -82,7 +82,8 @@ impl Replica {
                         self.retry_barrier.admit(&mut self.node, &mut self.fresh_reads, key, claim, turn.now)?;
                     }
                 }
-                return self.write(operations, (response, max_bytes), call.context, (call.observed, key, claim), turn);
+                let attempt = (call.observed, key, claim);
+                return self.write(operations, &call.write_grants, (response, max_bytes), call.context, attempt, turn);
             }
             CallKind::Read { name, data_type, options } => {
                 let response = match self.read(&name, data_type, &options, max_bytes, turn.now) {
@@ -121,7 +122,7 @@ impl Replica {
             CallKind::Export(query) => {
                 self.require_whole_state().map(|()| ApiResponse::export(&self.node.store, &query))?
             }
-            CallKind::Import(batch) => return self.import(&batch, call.context, claim, turn),
+            CallKind::Import(batch) => return self.import(&batch, &call.write_grants, call.context, claim, turn),
             CallKind::Usage(query) => ApiResponse::usage(&self.node.store, &query).with_etag(),
             CallKind::Members(page) => self.list_members(&page, turn.now),
             CallKind::View { name, until } => {

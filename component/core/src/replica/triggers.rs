@@ -343,7 +343,7 @@ fn write_once(
     // Add the record of this firing last. Writing it disables the store's size limit for the rest
     // of the transaction, and the trigger's own writes must respect that limit.
     operations.push(record(name, &done));
-    node.apply(&operations, None, Some(idempotency_key), true, turn)?;
+    node.apply(&operations, &[], None, Some(idempotency_key), true, turn)?;
     node.counts.fired += 1;
     node.flush_all(turn);
     Ok(())
@@ -361,7 +361,7 @@ fn record_run(node: &mut Node, name: &str, run: &TriggerRun, turn: &mut Turn<'_>
     // The record of a firing fits in any frame and ignores the store's size limit, so writing it
     // cannot fail.
     if StoredTrigger::load(&node.store, name).is_some_and(|stored| stored.is_open(run.id))
-        && node.apply(&[record(name, run)], None, None, false, turn).is_ok()
+        && node.apply(&[record(name, run)], &[], None, None, false, turn).is_ok()
     {
         node.flush_all(turn);
     }
