@@ -6,7 +6,7 @@ use dayfly_driver::{Driver, FrameId, Host, Now, PeerStatus, Recency};
 use serde_json::Value;
 
 use crate::http::HostError;
-use crate::http::confirm::{BrokerWait, ConfirmRules, Confirmation};
+use crate::http::confirm::{BrokerWait, ConfirmRules, Confirmation, fails_in_outage};
 use crate::http::wait::{WaitOptions, is_not_yet, is_read};
 use crate::short::{has_due_triggers, is_sharing, may_be_stale, reads_data};
 
@@ -17,6 +17,8 @@ const TOO_STALE: &str = "the replica's data may be older than max-staleness-ms a
     unreachable or the replica is still catching up: retry the request";
 const TOO_MANY_WAITING: &str = "the broker is not confirming writes, and too many are waiting for it; nothing was \
     applied: try again later, or send `prefer: confirm=best-effort`";
+/// The clients recognise an outage by these words.
+const BROKER_AWAY: &str = "the broker cannot be reached";
 const UNREAD: &str = "the replica could not read its bucket in time";
 /// A store that has throttled all writes for this long gets no new ones.
 const THROTTLED_MAX: Duration = Duration::from_secs(5);
@@ -82,7 +84,7 @@ pub fn catching_up<H: Host>(driver: &Driver<H>, status: u16, body: &[u8]) -> Opt
 ///
 /// # Errors
 /// Fails if a read would be too stale, if the host does not offer a write's confirmation, or if
-/// the broker cannot take the write.
+/// the broker cannot take the write or serve the fresh read.
 pub fn admit<H: Host>(
     driver: &Driver<H>,
     rules: &ConfirmRules,
@@ -96,6 +98,9 @@ pub fn admit<H: Host>(
     }
     if is_read(method, path) {
         if headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("dayfly-fresh")) {
+            if fails_in_outage(headers) && driver.has_outage(now()) {
+                return Err(HostError::no_replica(BROKER_AWAY));
+            }
             driver.describe_outage(headers, now());
         }
         let is_bounded = driver.is_short() || driver.is_polling();
@@ -133,9 +138,7 @@ fn rejection<H: Host>(driver: &Driver<H>, wait: BrokerWait, now: impl Fn() -> No
         (BrokerWait::Never | BrokerWait::Briefly, _) => None,
         (_, Some(it)) => Some(HostError::retryable("busy", format!("{}; nothing was applied", throttled(&it.reason)))),
         (BrokerWait::AcceptingOutage, None) => None,
-        (BrokerWait::FailingInOutage, None) => {
-            driver.has_outage(now()).then(|| HostError::no_replica("the broker cannot be reached"))
-        }
+        (BrokerWait::FailingInOutage, None) => driver.has_outage(now()).then(|| HostError::no_replica(BROKER_AWAY)),
         (BrokerWait::Fully, None) => congestion(driver, now()),
     }
 }

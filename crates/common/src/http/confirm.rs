@@ -62,12 +62,8 @@ impl ConfirmRules {
     /// # Errors
     /// Fails if the requested level is unknown, forbidden or not available.
     pub fn for_write(&self, headers: &[(String, String)]) -> Result<Confirmation, HostError> {
-        let preferred = |name| {
-            let mut preferences = headers.iter().filter(|(header, _)| header.eq_ignore_ascii_case("prefer"));
-            preferences.find_map(|(_, value)| preference(value, name))
-        };
-        let chosen = preferred("confirm").map_or(Ok(self.default), |level| self.of_level(level))?;
-        let broker = match (chosen.broker, preferred("outage")) {
+        let chosen = preferred(headers, "confirm").map_or(Ok(self.default), |level| self.of_level(level))?;
+        let broker = match (chosen.broker, preferred(headers, "outage")) {
             (BrokerWait::Briefly, Some("accept")) => BrokerWait::AcceptingOutage,
             (BrokerWait::Fully, Some("fail")) => BrokerWait::FailingInOutage,
             (broker, _) => broker,
@@ -95,6 +91,16 @@ impl ConfirmRules {
         }
         Ok(chosen)
     }
+}
+
+/// Returns whether a fresh read with these headers asks to fail at once in an outage.
+pub fn fails_in_outage(headers: &[(String, String)]) -> bool {
+    preferred(headers, "outage") == Some("fail")
+}
+
+fn preferred<'h>(headers: &'h [(String, String)], name: &str) -> Option<&'h str> {
+    let mut preferences = headers.iter().filter(|(header, _)| header.eq_ignore_ascii_case("prefer"));
+    preferences.find_map(|(_, value)| preference(value, name))
 }
 
 /// Removes the session token from the response to a best-effort write that the broker has not
