@@ -71,7 +71,17 @@ def main() -> None:
         port = probe.getsockname()[1]
     with (
         run("redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "") as redis_log,
-        run(os.environ.get("DAYFLY", "dayfly"), "up", "--data", ":memory:", "--replicas", "1", "--json", "--listen", "127.0.0.1:0") as log,
+        run(
+            os.environ.get("DAYFLY", "dayfly"),
+            "up",
+            "--data",
+            ":memory:",
+            "--replicas",
+            "1",
+            "--json",
+            "--listen",
+            "127.0.0.1:0",
+        ) as log,
     ):
         if not any(b"Ready to accept" in line for line in redis_log):
             raise SystemExit("redis-server did not start")

@@ -34,12 +34,17 @@ def account(request: HttpRequest) -> JsonResponse:
     return JsonResponse({"user": request.session.get("user")})
 
 
-def shop(request: HttpRequest) -> JsonResponse:
+def payments() -> dict[str, object]:
     flag = api.get_client().get_boolean_details("payments", True)
-    page = {"payments": flag.value, "reason": flag.reason, "rendered": cache.get_or_set("rendered", time.time, None)}
+    return {"payments": flag.value, "reason": flag.reason}
+
+
+def shop(request: HttpRequest) -> JsonResponse:
+    page = payments() | {"rendered": cache.get_or_set("rendered", time.time, None)}
     return JsonResponse(page | {"limited": getattr(request, "limited", False)})
 
 
 limit = ratelimit(key="ip", rate="3/d", block=False)
 urlpatterns = [path("login", log_in), path("account", account), path("shop", limit(shop))]
+urlpatterns += [path("flag", lambda _: JsonResponse(payments()))]
 application = get_wsgi_application()

@@ -65,7 +65,7 @@ def is_limited(visitor: int = 1) -> bool:
 
 def deadlines(key: str) -> dict[str, int | None]:
     """Returns the deadline of each type of key that an entry has."""
-    [keys] = CacheRequests(get_client(), False).key_pages(f"django-cache/:1:{key}")
+    [keys] = CacheRequests(get_client(), False, "fail").key_pages(f"django-cache/:1:{key}")
     return {it["type"]: it.get("expires_at") for it in keys}
 
 
@@ -289,10 +289,10 @@ def test_a_touch_at_one_replica_covers_the_first_increment_at_another(urls: list
     wait_for(lambda: first.get("n") == 2 and len(set(deadlines("n").values())) == 1)
 
 
-def test_an_outage_is_a_miss_but_fails_a_deletion() -> None:
+def test_every_call_fails_without_the_database() -> None:
     with serve("up", "--replicas", "1") as server:
         pass
     with override_settings(DAYFLY_URL=server.url, DAYFLY_OPTIONS={"deadline": 0.1}):
-        assert (cache.get_or_set("k", 1), cache.set_many({"k": 1})) == (1, ["k"])
-        with pytest.raises(DayflyError):
-            cache.delete("k")
+        for name, *arguments in [("get",), ("set", 1), ("add", 1), ("incr",), ("touch",), ("has_key",), ("delete",)]:
+            with pytest.raises(DayflyError):
+                getattr(cache, name)("k", *arguments)

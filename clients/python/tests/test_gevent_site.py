@@ -33,8 +33,8 @@ def site(url: str) -> Iterator[httpx.Client]:
                 gunicorn.terminate()
 
 
-def shop(browser: httpx.Client) -> Any:
-    page = browser.get("/shop").raise_for_status().json()
+def shop(browser: httpx.Client, path: str = "/shop") -> Any:
+    page = browser.get(path).raise_for_status().json()
     assert page["payments"] is False
     return page
 
@@ -52,8 +52,8 @@ def test_no_flag_flips_and_no_login_is_lost(tmp_path: Path) -> None:
             assert len({page["rendered"] for page in pages}) == 1
             node.process.terminate()
             node.process.wait()
-        wait_for(lambda: all(shop(browser)["reason"] == "STALE" for _ in range(8)))
-        assert browser.get("/account").status_code == 500
+        wait_for(lambda: all(shop(browser, "/flag")["reason"] == "STALE" for _ in range(8)))
+        assert [browser.get(path).status_code for path in ("/account", "/shop")] == [500, 500]
         with serve(*command, listen=node.url.removeprefix("http://")):
-            wait_for(lambda: all(shop(browser) == pages[-1] for _ in range(8)))
+            wait_for(lambda: all(browser.get("/shop").is_success and shop(browser) == pages[-1] for _ in range(8)))
             assert [browser.get("/account").json() for _ in range(4)] == [{"user": "anna"}] * 4

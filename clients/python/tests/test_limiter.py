@@ -1,6 +1,7 @@
 import asyncio
 import hashlib
 import re
+import time
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -153,3 +154,13 @@ def test_a_hit_reads_first_only_once_its_fixed_window_is_full(urls: list[str]) -
         db = Client(urls[0], http=http, timeout=TEST_TIMEOUT, deadline=TEST_TIMEOUT)
         assert [db.limiter("flood", limit=2, window=3600).hit("a").allowed for _ in range(4)] == [1, 1, 0, 0]
     assert methods == ["POST", "POST", "GET", "GET"]
+
+
+@each_algorithm
+def test_a_shorter_window_needs_its_own_name_or_a_deployment(urls: list[str], algorithm: Algorithm) -> None:
+    with Client(urls[0], deadline=TEST_TIMEOUT) as before, Client(urls[0], deadline=TEST_TIMEOUT) as after:
+        before.limiter("changed", limit=1, window=3600, algorithm=algorithm).hit("anna")
+        with pytest.raises(ValueError, match="its own name"):
+            before.limiter("changed", limit=1, window=60, algorithm=algorithm)
+        decision = after.limiter("changed", limit=1, window=60, algorithm=algorithm).hit("anna")
+        assert decision.reset_at < (time.time() + 120) * 1000

@@ -12,7 +12,7 @@ from dayfly import Client, DayflyError
 from dayfly._logins import Logins
 
 
-def test_sessions_work_in_an_outage_and_a_logout_wins_afterwards() -> None:
+def test_existing_sessions_may_work_in_an_outage_and_a_logout_wins_afterwards() -> None:
     broker, command = variable("DAYFLY_TEST_BROKER"), node_command()
     with (
         closing(Link(broker)) as link,
@@ -22,7 +22,7 @@ def test_sessions_work_in_an_outage_and_a_logout_wins_afterwards() -> None:
         Client(second.url, deadline=TEST_TIMEOUT) as two,
         Client(second.url, deadline=0.5) as hurried,
     ):
-        connected, isolated = Logins(one, "s/"), Logins(two, "s/")
+        connected, isolated = Logins(one, "s/"), Logins(two, "s/", outage="existing")
         connected.create("anna", "first", 3600)
         wait_for(lambda: isolated.load("anna"))
         link.cut()
@@ -74,7 +74,7 @@ def test_a_replica_that_lacks_a_logout_does_not_serve_the_session(case: str) -> 
 
     def respond(request: httpx.Request) -> httpx.Response:
         nonlocal reads, has_waited
-        headers = {"dayfly-replica": "a", "dayfly-context": f"01{'ab' * 16}01"}
+        headers = {"dayfly-replica": "a", "dayfly-context": f"01{'ab' * 16}01", "dayfly-fresh": "true"}
         is_probe, has_token = request.method == "GET", "dayfly-after" in request.headers
         reads += request.url.path == "/v1/read"
         has_waited |= is_probe and request.headers.get("prefer") == "wait=1"
@@ -94,3 +94,15 @@ def test_a_replica_that_lacks_a_logout_does_not_serve_the_session(case: str) -> 
         logins = Logins(db, "s/")
         logins.destroy("anna")
         assert logins.load("anna") is None
+
+
+def test_a_load_is_repeated_until_it_is_fresh() -> None:
+    responses = [(False, "true"), (True, "false"), (True, "false")]
+
+    def respond(request: httpx.Request) -> httpx.Response:
+        is_valid, is_fresh = responses.pop()
+        headers = {"dayfly-replica": "a", "dayfly-fresh": is_fresh}
+        return httpx.Response(200, json={"values": [{"value": is_valid}, {"value": "old"}]}, headers=headers)
+
+    with httpx.Client(transport=httpx.MockTransport(respond)) as http:
+        assert Logins(Client("http://a.invalid", http=http, deadline=TEST_TIMEOUT), "s/").load("anna") is None

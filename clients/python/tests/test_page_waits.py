@@ -141,6 +141,8 @@ def test_a_django_login_in_an_outage_keeps_the_former_session():
         wait_for(lambda: not is_ready(node))
         with pytest.raises(DayflyError, match="broker cannot be reached"):
             django_visit(former, django_login)
+        link.restore()
+        wait_for(lambda: is_ready(node))
         assert SessionStore(former).load() == {"cart": 1}
 
 

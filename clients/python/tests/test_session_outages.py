@@ -4,8 +4,9 @@ import json
 import os
 import random
 from collections import Counter
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from dataclasses import dataclass, field
+from itertools import product
 
 import flask
 import httpx
@@ -17,6 +18,7 @@ from link import Link
 from nodes import TEST_TIMEOUT, is_ready, node_command, serve, variable, wait_for
 
 from dayfly import Client, DayflyError
+from dayfly.django_cache import DayflyCache
 from dayfly.flask import SessionInterface
 
 SEED = int(os.environ.get("DAYFLY_FIRST_SEED", "1"))
@@ -116,22 +118,20 @@ class Browser:
 
 
 @pytest.mark.parametrize("page", [django_page, flask_page])
-def test_random_outages_undo_no_login_change_or_logout(servers, page):
+def test_no_server_accepts_a_session_after_its_logout_in_random_outages(servers, page):
     rng, seen = random.Random(SEED), Counter()
     browsers, ended = [Browser(page) for _ in range(6)], []
 
     def request(browser, index, is_cut, value):
         action = rng.choice(["change", "change", "view", "view", "logout"]) if browser.expected else "login"
         cookie = browser.cookie
-        try:
-            data = browser.visit(servers.urls[index], action, value)
-        except DayflyError as error:
-            # A failed request has no effect, so the expectation stays.
-            assert is_cut, error
-            assert action == "login" or error.code == "not_yet", error
-            seen["rejected login" if action == "login" else "undecided"] += 1
-            return
         seen[action, is_cut] += 1
+        if is_cut:
+            # A failed request has no effect, so the expectation stays.
+            with pytest.raises(DayflyError, match="broker cannot be reached"):
+                browser.visit(servers.urls[index], action, value)
+            return
+        data = browser.visit(servers.urls[index], action, value)
         if action == "login":
             browser.expected = {"user": value, "value": value}
         elif action == "change":
@@ -139,19 +139,28 @@ def test_random_outages_undo_no_login_change_or_logout(servers, page):
         elif action == "logout":
             browser.expected = {}
             ended.append(cookie)
-        assert data.get("user") == browser.expected.get("user")
+        assert data == browser.expected
+
+    def replay(cookie, index, is_cut):
+        seen["replay", is_cut] += 1
+        with pytest.raises(DayflyError) if is_cut else nullcontext():
+            assert Browser(page, cookie).visit(servers.urls[index]) == {}
 
     for round, are_cut in enumerate(rng.sample(CUTS * 2, 2 * len(CUTS))):
+        # Each cut begins with sessions that both servers have.
+        for browser in browsers:
+            request(browser, rng.randrange(2), False, f"before-{round}")
         with servers.cut(are_cut):
             for number in range(REQUESTS_PER_CUT):
                 index = rng.randrange(2)
                 request(rng.choice(browsers), index, are_cut[index], f"{round}-{number}")
+                if ended:
+                    replay(ended[-1], 1 - index, are_cut[1 - index])
         for url in servers.urls:
             assert [browser.visit(url) for browser in browsers] == [browser.expected for browser in browsers]
             assert [Browser(page, cookie).visit(url) for cookie in ended] == [{}] * len(ended)
         ended.clear()
-    assert not seen["login", True]
-    assert all(seen[it] for it in ["rejected login", "undecided", ("change", True), ("logout", True)]), seen
+    assert set(seen) == set(product(["login", "change", "view", "logout", "replay"], [False, True])), seen
 
 
 @pytest.mark.parametrize("page", [django_page, flask_page])
@@ -163,7 +172,20 @@ def test_a_server_that_is_cut_off_serves_pages_without_a_session_and_logins_if_t
         cookie = anna.cookie
         assert (anna.visit(isolated, "static"), anna.cookie) == ({}, cookie)
         ben.visit(isolated, "login", "ben", outage="accept")
-    assert ben.visit(healthy)["user"] == "ben"
+        ben.visit(isolated, "change", "pears", outage="existing")
+        # A client with several URLs loads from the replica that has the broker.
+        assert anna.visit([isolated, healthy])["user"] == "anna"
+    assert ben.visit(healthy) == {"user": "ben", "value": "pears"}
+
+
+def test_a_cache_that_is_cut_off_fails_its_writes_unless_told_otherwise(servers):
+    cache, accepting = (DayflyCache(servers.urls[1], {"OPTIONS": it}) for it in ({}, {"outage": "accept"}))
+    cache.set("price", 10)
+    with servers.cut((False, True)):
+        for write in (lambda: cache.set("price", 20), lambda: cache.incr("price"), lambda: cache.delete("price")):
+            with pytest.raises(DayflyError, match="broker cannot be reached"):
+                write()
+        assert accepting.incr("price") == 11
 
 
 def test_a_django_login_fails_if_the_outage_begins_after_its_key_was_created(servers):

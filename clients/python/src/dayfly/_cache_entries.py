@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ._cache_requests import CacheRequests, Change, deletion, in_batches
+from ._cache_requests import CacheOutage, CacheRequests, Change, deletion, in_batches
 from ._client import Client, check_integration
 from ._cluster import Request
 from ._errors import Refused
@@ -91,13 +91,18 @@ def is_small(stored: int | str) -> bool:
 
 class CacheEntries:
     def __init__(
-        self, client: Client, prefix: str = DJANGO_PREFIX, fresh: Fresh | None = None, max_store_percent: int = 80
+        self,
+        client: Client,
+        prefix: str = DJANGO_PREFIX,
+        fresh: Fresh | None = None,
+        outage: CacheOutage = "fail",
+        max_store_percent: int = 80,
     ) -> None:
         check_integration(client, prefix)
         if type(max_store_percent) is not int or not 1 <= max_store_percent <= 100:
             raise ValueError(f"max_store_percent must be an integer from 1 to 100, not {max_store_percent!r}")
         self._prefix = prefix
-        self._requests = CacheRequests(client, fresh)
+        self._requests = CacheRequests(client, fresh, outage)
         self._eviction = Eviction(client, self._requests, prefix, max_store_percent)
         self.has_warned_of_size = False
 

@@ -1,21 +1,24 @@
 """Sends the requests of a cache, which a page is waiting for."""
 
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, Literal, get_args
 
 from ._client import Client
 from ._cluster import Request, Success
-from ._values import Fresh, to_json
+from ._values import Fresh, RequestOptions, to_json
 
 Change = dict[str, Any]
+CacheOutage = Literal["fail", "accept"]
 
 # A batch must fit in one frame. A larger entry is sent alone.
 _BATCH_BYTES = 32 << 10
 
 
 class CacheRequests:
-    def __init__(self, client: Client, fresh: Fresh | None) -> None:
-        self._mode = client._mode
+    def __init__(self, client: Client, fresh: Fresh | None, outage: CacheOutage) -> None:
+        if outage not in get_args(CacheOutage):
+            raise ValueError(f'outage must be "fail" or "accept", not {outage!r}')
+        self._mode, self._outage = client._mode, outage
         self._requester = client._requester.lenient().with_fresh(fresh)
 
     def read(self, request: Request) -> Success:
@@ -23,8 +26,9 @@ class CacheRequests:
         return self._mode.run(self._requester.send(request))
 
     def write(self, path: str, body: object, headers: dict[str, str] | None = None) -> dict[str, Any]:
-        request = Request("POST", path, body=to_json(body), headers=headers or {}, is_urgent=True)
-        return self._mode.run(self._requester.write(request, {"confirm": "best-effort"})).body
+        request = Request("POST", path, body=to_json(body), headers=headers or {}, outage=self._outage, is_urgent=True)
+        options: RequestOptions = {"confirm": "best-effort"} if self._outage == "accept" else {}
+        return self._mode.run(self._requester.write(request, options)).body
 
     def write_groups(self, groups: Iterable[list[Change]]) -> None:
         for batch in in_batches(groups):

@@ -78,6 +78,7 @@ class Request:
     is_resumed: bool = False
     confirm: str | None = None
     # With "accept" or "fail", the write waits for a broker that works, and not for one that is down.
+    # With "fail", a best-effort read does the same, and is repeated until it is fresh.
     outage: str | None = None
     # A page is waiting for this request. It has a short deadline, does not wait for a busy replica,
     # and drops a confirmation that the server forbids.
@@ -165,6 +166,8 @@ class Cluster:
     keys: KeySource = field(default_factory=KeySource, init=False, repr=False)
     held_hits: HeldHits = field(default_factory=HeldHits, init=False, repr=False)
     full_windows: FullWindows = field(default_factory=FullWindows, init=False, repr=False)
+    # The window of each limiter in milliseconds, by its name and algorithm.
+    limiter_windows: dict[tuple[str, str], int] = field(default_factory=dict, init=False, repr=False)
     outages: OutageDetector = field(init=False, repr=False)
     # Callbacks for the writes that may concern a prefix, even failed ones, each with its prefix.
     write_observers: dict[Callable[[], None], str] = field(default_factory=dict, init=False, repr=False)

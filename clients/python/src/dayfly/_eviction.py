@@ -147,7 +147,7 @@ def evicting_caches(client: Client, write: Callable[[], T]) -> T:
 
 def _evict_from_all(client: Client, fraction: float) -> bool:
     """Evicts from the client's caches and those with a default prefix. Returns whether it freed anything."""
-    requests, candidates = CacheRequests(client, False), list[_Candidate]()
+    requests, candidates = CacheRequests(client, False, "accept"), list[_Candidate]()
     for prefix in {DJANGO_PREFIX, _KEYV_PREFIX, *_prefixes_by_client.get(client, ())}:
         try:
             candidates += _list_candidates(requests, prefix)

@@ -23,6 +23,10 @@ Algorithm = Literal["fixed", "sliding"]
 _Slots = dict[int, int]
 # The number of slots in a sliding window.
 _SLOTS = 10
+# Hits that would count this much longer than a window were counted with a longer one.
+_SKEW_MS = 5000
+# Beyond this number of limiters, which an application may create for each tenant, none is recorded.
+_LIMITERS_MAX = 10_000
 
 
 @dataclass(frozen=True)
@@ -130,19 +134,33 @@ class FixedWindow(_Window):
         # A race with a deletion can remove the TTL, and a full counter would then stay full forever.
         if "expires_at" not in body:
             yield from self._post(expire=True, expires_in=self._window_ms / 1000, ttl_if_none=True)
-        return {body.get("expires_at", _now_ms() + self._window_ms): body["value"]}
+        ends_at = yield from self._shortened(body.get("expires_at", _now_ms() + self._window_ms))
+        return {ends_at: body["value"]}
 
     def _add(self, cost: int) -> Plan[tuple[_Slots, int]]:
         body = yield from self._post(increment=cost, expires_in=self._window_ms / 1000, ttl_if_none=True)
         # The response to a retry has no value if the window has ended since the first attempt.
-        ends_at = body.get("expires_at", _now_ms())
+        ends_at = yield from self._shortened(body.get("expires_at", _now_ms()))
         return {ends_at: max(cost, body["value"] or 0)}, ends_at
 
     def _refund(self, cost: int, ends_at: int) -> Plan[None]:
+        # A deadline in the past keeps the refund out of the next window.
+        return self._post_unless_past(decrement=cost, expires_at=ends_at, ttl_if_none=True)
+
+    def _shortened(self, ends_at: int) -> Plan[int]:
+        """Applies this window to a counter that began with a longer one, and returns its end."""
+        # With a relative TTL, a client whose clock is slow would extend the window with every hit.
+        latest = _now_ms() + self._window_ms
+        if ends_at <= latest + _SKEW_MS:
+            return ends_at
+        yield from self._post_unless_past(expire=True, expires_at=latest)
+        return latest
+
+    def _post_unless_past(self, **operation: object) -> Plan[None]:
         try:
-            yield from self._post(decrement=cost, expires_at=ends_at, ttl_if_none=True)
+            yield from self._post(**operation)
         except Refused as error:
-            # The replica rejects a deadline in the past, which keeps the refund out of the next window.
+            # A replica rejects a deadline that has passed.
             if error.code != "bad_value":
                 raise
 
@@ -157,11 +175,11 @@ class _SlidingWindow(_Window):
         return math.ceil(self._window_ms / _SLOTS)
 
     def _read(self) -> Plan[_Slots]:
-        return _current_slots((yield from self._get()))
+        return self._current_slots((yield from self._get()))
 
     def _add(self, cost: int) -> Plan[tuple[_Slots, int]]:
         ends_at = math.ceil(_now_ms() / self._slot_ms) * self._slot_ms + self._window_ms
-        return _current_slots((yield from self._update(ends_at, increment=cost))), ends_at
+        return self._current_slots((yield from self._update(ends_at, increment=cost))), ends_at
 
     def _refund(self, cost: int, ends_at: int) -> Plan[None]:
         yield from self._update(ends_at, decrement=cost)
@@ -169,6 +187,12 @@ class _SlidingWindow(_Window):
     def _update(self, ends_at: int, **change: int) -> Plan[dict[str, Any]]:
         ttl = {"expires_in": (self._window_ms + self._slot_ms) / 1000, "ttl_if_none": True}
         return self._post(update={str(ends_at): {"type": "pncounter", **change, **ttl}})
+
+    def _current_slots(self, body: dict[str, Any]) -> _Slots:
+        now, fields = _now_ms(), body.get("value", {})
+        latest = now + self._window_ms + self._slot_ms + _SKEW_MS
+        slots = {int(name): field.get("pncounter", 0) for name, field in fields.items() if name.isdecimal()}
+        return {ends_at: count for ends_at, count in slots.items() if count > 0 and now < ends_at <= latest}
 
 
 class Limiter(Bound[M]):
@@ -184,6 +208,10 @@ class Limiter(Bound[M]):
         self._mode, self._requester = owner._mode, replace(owner._requester, is_lenient=True)
         self._name, self._limit, self._algorithm = name, limit, algorithm
         self._window_ms = max(1, round(window * 1000))
+        windows = self._requester.cluster.limiter_windows
+        record = windows.setdefault if len(windows) < _LIMITERS_MAX else windows.get
+        if record((name, algorithm), self._window_ms) != self._window_ms:
+            raise ValueError(f"a limiter named {name} exists with another window; give each limit its own name")
 
     @call
     def hit(self, id: str, *, cost: int = 1, fresh: Fresh | None = None) -> Plan[LimitDecision]:
@@ -257,12 +285,6 @@ def limit_key(prefix: str, id: str) -> str:
     if len((prefix + id).encode()) <= NAME_BYTES_MAX:
         return prefix + id
     return f"{prefix}sha256:{hashlib.sha256(id.encode()).hexdigest()}"
-
-
-def _current_slots(body: dict[str, Any]) -> _Slots:
-    now, fields = _now_ms(), body.get("value", {})
-    slots = {int(name): field.get("pncounter", 0) for name, field in fields.items() if name.isdecimal()}
-    return {ends_at: count for ends_at, count in slots.items() if count > 0 and ends_at > now}
 
 
 def _now_ms() -> int:

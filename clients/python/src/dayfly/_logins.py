@@ -4,8 +4,8 @@ A session is two keys of the same name: a register with its text, and a disable-
 whether it is valid. Deleting the register cannot end a session, because a concurrent save would
 write it again. The flag can, because only the first write enables it.
 
-The writes of a login need the broker's confirm. A fresh read therefore finds every session, and only
-a fresh read can show that there is none.
+By default, logins, changes and logouts need the broker's confirm, and a load must be fresh. It
+therefore sees each of them that has succeeded. Only a fresh read can show that there is no session.
 """
 
 from collections.abc import Sequence
@@ -32,7 +32,7 @@ _CONFIRMATIONS: dict[_WriteOutage | None, RequestOptions] = {
     None: {"confirm": "local"},
 }
 _UNDECIDED = (
-    "this replica lacks the session, and cannot tell whether another has it: "
+    "this replica cannot tell whether the session is valid: "
     "it is cut off from the broker, or a proxy drops the header dayfly-fresh"
 )
 
@@ -43,11 +43,14 @@ class Lookup(NamedTuple):
 
 
 class Logins:
-    def __init__(self, client: Client, prefix: str, fresh: Fresh = "best-effort", outage: Outage = "existing") -> None:
+    def __init__(self, client: Client, prefix: str, fresh: Fresh | None = None, outage: Outage = "fail") -> None:
         check_integration(client, prefix)
         if outage not in get_args(Outage):
             raise ValueError(f'outage must be "existing", "accept" or "fail", not {outage!r}')
         self.client, self._prefix = client, prefix
+        # A write that succeeds in an outage is of no use unless its session can be loaded.
+        self._needs_fresh = outage == "fail" if fresh is None else fresh is True
+        fresh = "best-effort" if fresh is None or fresh is True else fresh
         self._requester = client._requester.lenient().with_fresh(fresh)
         self._login_outage: _WriteOutage = "accept" if outage == "accept" else "fail"
         self._change_outage: _WriteOutage = "fail" if outage == "fail" else "accept"
@@ -64,7 +67,7 @@ class Logins:
         attempts: list[Fresh | None] = [None, "best-effort"]
         for fresh in attempts:
             (is_valid, text), is_fresh = self._read(id, "dwflag", "lwwregister", fresh=fresh)
-            if is_valid and isinstance(text, str):
+            if is_valid and isinstance(text, str) and (is_fresh or not self._needs_fresh):
                 return Lookup(text, is_fresh)
             if is_valid is False or is_fresh:
                 return Lookup(None, is_fresh and self._fits(id))
@@ -162,7 +165,7 @@ class Logins:
         if not self._fits(id):
             return [None] * len(types), True
         body = to_json([{"type": type, "key": self._prefix + id} for type in types])
-        request = Request("POST", "/v1/read", body=body, is_urgent=True)
+        request = Request("POST", "/v1/read", body=body, is_urgent=True, outage="fail" if self._needs_fresh else None)
         response = self.client._mode.run(self._requester.with_fresh(fresh).send(request))
         return [item.get("value") for item in response.body["values"]], response.headers.get(FRESH) == "true"
 

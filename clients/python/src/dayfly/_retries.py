@@ -42,8 +42,9 @@ _BACKOFF_SECONDS_FIRST = 0.1
 _BACKOFF_SECONDS_MAX = 2
 # An urgent request must notice within its deadline that a restart has finished.
 _URGENT_BACKOFF_SECONDS_MAX = 0.2
-# Starts the message with which a replica rejects a write that must fail in an outage.
+# Starts the message with which a replica rejects a request that must fail in an outage.
 _BROKER_AWAY = "503 no_replica: the broker cannot be reached"
+_MAY_BE_OUTDATED = "503 no_replica: this replica may lack recent writes"
 _NOT_FRESH = 'this server is too old for fresh reads: upgrade it, or use fresh="best-effort"'
 
 
@@ -169,7 +170,10 @@ class Retries:
             if failure and failure.is_transient:
                 return failure
         headers = _waiting(request, attempt.after, attempt.wait)
-        return (yield from self._cluster.attempt(attempt.index, request, headers, attempt.limit))
+        outcome = yield from self._cluster.attempt(attempt.index, request, headers, attempt.limit)
+        if request.outage == "fail" and isinstance(outcome, Success) and outcome.headers.get(FRESH) == "false":
+            return Failure(_MAY_BE_OUTDATED, 503, "no_replica")
+        return outcome
 
     def _is_broker_slow(self, attempt: _Attempt, failure: Failure) -> Plan[bool]:
         """Returns whether an urgent request has used up its default deadline at a running replica."""

@@ -1,7 +1,8 @@
 """A Django cache backend. Select it with `"BACKEND": "dayfly.django_cache.DayflyCache"`.
 
 `LOCATION` holds one URL or several, and defaults to the setting `DAYFLY_URL`. `OPTIONS` holds any of
-`prefix`, `fresh` and `max_store_percent`, and the setting `DAYFLY_OPTIONS` the arguments of `Client`.
+`prefix`, `fresh`, `outage` and `max_store_percent`, and the setting `DAYFLY_OPTIONS` the arguments of
+`Client`.
 """
 
 import logging
@@ -16,7 +17,7 @@ from django.core.exceptions import ImproperlyConfigured
 from ._cache_entries import CacheEntries, Entry, TooLarge, encode, is_small
 from ._client import Client
 from ._django_client import configured_client
-from ._errors import DayflyError, Refused
+from ._errors import Refused
 from ._values import TTL_SECONDS_MAX
 
 __all__ = ["DayflyCache"]
@@ -25,7 +26,7 @@ _LOG = logging.getLogger("dayfly")
 
 
 class DayflyCache(BaseCache):
-    """Without the database, reads miss and new values are dropped, but deletions raise an error."""
+    """As with Redis, a call that the database cannot serve raises an error."""
 
     def __init__(self, location: str | Sequence[str], params: dict[str, Any]) -> None:
         super().__init__(params)
@@ -43,7 +44,7 @@ class DayflyCache(BaseCache):
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = {self.make_and_validate_key(key, version): key for key in keys}
-        return {names[name]: entry.value for name, entry in self._read(list(names)).items()}
+        return {names[name]: entry.value for name, entry in self._entries.read(list(names)).items()}
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
         return self._find(key, version) is not None
@@ -52,11 +53,7 @@ class DayflyCache(BaseCache):
         name, seconds = self.make_and_validate_key(key, version), self._seconds(timeout)
         if seconds == 0:
             return not self.has_key(key, version)
-        try:
-            return (stored := self._encode(key, value)) is not None and self._entries.add(name, stored, seconds)
-        except DayflyError as error:
-            _tolerate(f"cannot add {key!r}", error)
-            return False
+        return (stored := self._encode(key, value)) is not None and self._entries.add(name, stored, seconds)
 
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         self.set_many({key: value}, timeout, version)
@@ -67,21 +64,19 @@ class DayflyCache(BaseCache):
             self._entries.delete(names)
             return []
         encoded = {name: it for name, key in names.items() if (it := self._encode(key, data[key])) is not None}
-        stored: dict[str, int | str] = {}
+        # Small values go first, since there may be room only for them.
+        small = {name: it for name, it in encoded.items() if is_small(it)}
+        self._entries.set(small, seconds)
         try:
-            # Small values go first, since there may be room only for them.
-            for are_small in (True, False):
-                group = {name: it for name, it in encoded.items() if is_small(it) == are_small}
-                self._entries.set(group, seconds)
-                stored |= group
-        except DayflyError as error:
-            _tolerate("cannot store values", error)
-        failed = [name for name in names if name not in stored]
-        try:
-            # The previous values must not be served in place of the new ones.
-            self._entries.delete(failed)
-        except DayflyError as error:
-            _tolerate("cannot delete the previous values", error)
+            self._entries.set({name: it for name, it in encoded.items() if name not in small}, seconds)
+        except Refused as error:
+            if error.code != "store_full":
+                raise
+            _LOG.warning("cache: cannot store large values: %s", error)
+            encoded = small
+        # A value without room counts as evicted at once, so the previous one must not be served.
+        failed = [name for name in names if name not in encoded]
+        self._entries.delete(failed)
         return [names[name] for name in failed]
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
@@ -96,11 +91,7 @@ class DayflyCache(BaseCache):
             raise ValueError(f"Key {key!r} not found")
         if not isinstance(entry.stored, int):
             raise TypeError(f"the value of {key!r} is not a 64-bit integer")
-        try:
-            added = self._entries.increment(self.make_key(key, version), entry, delta)
-        except DayflyError as error:
-            _tolerate(f"cannot increment {key!r}", error)
-            raise ValueError(f"Key {key!r} not found") from error
+        added = self._entries.increment(self.make_key(key, version), entry, delta)
         if added is None:
             raise ValueError(f"Key {key!r} not found")
         return entry.stored + added
@@ -149,21 +140,7 @@ class DayflyCache(BaseCache):
 
     def _find(self, key: Any, version: int | None) -> Entry | None:
         name = self.make_and_validate_key(key, version)
-        return self._read([name]).get(name)
-
-    def _read(self, names: list[str]) -> dict[str, Entry]:
-        try:
-            return self._entries.read(names)
-        except DayflyError as error:
-            _tolerate("cannot read", error)
-            return {}
-
-
-def _tolerate(what: str, error: Exception) -> None:
-    """Logs a failure that a page can survive, and raises a rejection such as a missing right."""
-    if isinstance(error, Refused) and error.code != "store_full":
-        raise error
-    _LOG.warning("cache: %s: %s", what, error)
+        return self._entries.read([name]).get(name)
 
 
 @cache

@@ -60,8 +60,8 @@ class SessionInterface(sessions.SessionInterface):
         client: Client,
         *,
         prefix: str = "flask-session/",
-        fresh: Fresh = "best-effort",
-        outage: Outage = "existing",
+        fresh: Fresh | None = None,
+        outage: Outage = "fail",
         user_key: str | Iterable[str] = ("_user_id", "user_id", "username", "user"),
     ) -> None:
         self._logins = Logins(client, prefix, fresh, outage)
