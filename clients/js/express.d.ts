@@ -22,7 +22,10 @@ export interface SessionStoreOptions extends SessionOptions {
 export function rateLimitStore(db: Dayfly, options?: RateLimitStoreOptions): RateLimitStore;
 
 export interface RateLimitStoreOptions {
-  /** The start of the counters' key names. Give each limit its own. Default: "rate-limit/". */
+  /**
+   * The start of the counters' key names. The default is "rate-limit/" and the limit's settings, so
+   * only limits with the same `limit` and `windowMs` need their own.
+   */
   prefix?: string;
   /** The deadline of each request to the database. Default: the client's if set, or else 1800. */
   deadlineMs?: number;
@@ -31,7 +34,7 @@ export interface RateLimitStoreOptions {
 export interface RateLimitStore {
   readonly prefix: string;
   readonly localKeys: false;
-  init(options: { windowMs: number }): void;
+  init(options: { windowMs: number; limit?: unknown }): void;
   get(id: string): Promise<RateLimitHits | undefined>;
   increment(id: string): Promise<RateLimitHits>;
   decrement(id: string): Promise<void>;

@@ -5,6 +5,11 @@ export class Dayfly {
   /** Sends requests to the first URL, and fails over to the next one when a request fails. */
   constructor(urls: string | URL | readonly (string | URL)[], options?: Options);
   readonly session: Session;
+  /**
+   * Discards the result of `fetchToken`, and restarts the watches with a new token. `useWatch` also
+   * drops its value. Call it after a login or logout.
+   */
+  forgetToken(): void;
 
   gcounter<N extends Numeric = Count>(key: string): GrowingCounter<N>;
   pncounter<N extends Numeric = Count>(key: string): Counter<N>;
@@ -72,10 +77,10 @@ export class Dayfly {
   keys(filter?: KeyFilter, options?: ReadOptions): AsyncGenerator<ListedKey, void>;
   /** Returns the position of `key` among the matching keys, or null if it has no numeric value. */
   rank(key: string, filter?: RankFilter, options?: ReadOptions): Promise<Standing | null>;
-  watchRank(key: string, filter?: RankFilter, options?: WatchOptions): AsyncGenerator<Standing | null, void>;
+  watchRank(key: string, filter?: RankFilter, options?: WatchOptions): Watch<Standing | null>;
   count(filter?: Pick<Filter, "prefix" | "type">, options?: ReadOptions): Promise<number>;
   /** Yields one page of a listing, immediately and again whenever it changes. */
-  watch<T extends Type = Type>(filter?: Filter<T>, options?: WatchOptions): AsyncGenerator<Page<T>, void>;
+  watch<T extends Type = Type>(filter?: Filter<T>, options?: WatchOptions): Watch<Page<T>>;
   /**
    * Yields the lines of an export, without line endings. Views and triggers (`definitions`) are
    * included by default only if there is no prefix.
@@ -89,16 +94,21 @@ export class Dayfly {
   /** Makes one server save its data, including this session's writes. Returns the saved replicas' names. */
   save(options?: CallOptions): Promise<string[]>;
   members(options?: CallOptions): Promise<Member[]>;
-  watchMembers(options?: WatchOptions): AsyncGenerator<Member[], void>;
+  watchMembers(options?: WatchOptions): Watch<Member[]>;
   status(options?: CallOptions): Promise<Status>;
 }
 
 export interface Options extends Omit<ReadOptions, "signal"> {
   /**
-   * An access token, or a callback that returns one. The callback runs before every attempt, so it
-   * should cache the token.
+   * An access token, or a callback that returns one. The callback runs before every attempt. If it
+   * makes a request, use `fetchToken` instead.
    */
   token?: string | (() => string | undefined | Promise<string | undefined>);
+  /**
+   * Returns a new access token. The client keeps it until it nears its expiry, a replica rejects it,
+   * or you call `forgetToken`.
+   */
+  fetchToken?: () => string | undefined | Promise<string | undefined>;
   /**
    * The header that carries the access token. Use `dayfly-authorization` when `authorization`
    * carries an AWS signature.
@@ -162,6 +172,14 @@ export interface WatchOptions extends CallOptions {
    * The watch fails over to the next URL if its stream is silent for this long. Default: 20,000.
    */
   silenceMs?: number;
+  /** Keeps watching while the page is hidden, which takes one of a browser's six connections. */
+  whileHidden?: boolean;
+}
+
+/** The current value and each change. It connects when it is first iterated. */
+export interface Watch<V> extends AsyncGenerator<V, void> {
+  /** Internal. It tells `useWatch` what is watched. */
+  readonly _origin: () => unknown;
 }
 
 export interface WriteOptions extends CallOptions {
@@ -222,7 +240,7 @@ export interface Handle<V, Goal = V> extends Key {
    * Yields the current value and then each new one, until the loop exits, the signal aborts or
    * `return()` is called. The watches of a client share one connection.
    */
-  watch(options?: WatchOptions): AsyncGenerator<V, void>;
+  watch(options?: WatchOptions): Watch<V>;
   delete(options?: WriteOptions): Promise<void>;
   /** Sets or removes the TTL of the whole key. It writes no value and never recreates the key. */
   expire: Expire<[]>;
@@ -254,9 +272,9 @@ export interface Collection<Item, V> {
   pages(options?: Paging & ReadOptions): AsyncGenerator<V, void>;
   /** Sets or removes the TTLs of these items. Absent items are ignored. */
   expireItems: Expire<[items: readonly Item[]]>;
-  watchSize(options?: WatchOptions): AsyncGenerator<number, void>;
-  watchHas(item: Item, options?: WatchOptions): AsyncGenerator<boolean, void>;
-  watchPage(options?: Paging & WatchOptions): AsyncGenerator<ValuePage<V>, void>;
+  watchSize(options?: WatchOptions): Watch<number>;
+  watchHas(item: Item, options?: WatchOptions): Watch<boolean>;
+  watchPage(options?: Paging & WatchOptions): Watch<ValuePage<V>>;
 }
 /** `limit` is 1 to 10,000 items, 100 by default. `after` is the previous page's `next`. */
 export type Paging = { limit?: number; after?: string | undefined };
@@ -293,8 +311,8 @@ export interface FieldMap<F = Fields> extends Handle<F, never>, Collection<strin
   top(count: number, options?: Ordered & ReadOptions): Promise<TopField[]>;
   /** Returns the field's position in the order of `top`, or null if it has no numeric value. */
   rank(field: string, options?: Ordered & ReadOptions): Promise<Standing | null>;
-  watchTop(count: number, options?: Ordered & WatchOptions): AsyncGenerator<TopField[], void>;
-  watchRank(field: string, options?: Ordered & WatchOptions): AsyncGenerator<Standing | null, void>;
+  watchTop(count: number, options?: Ordered & WatchOptions): Watch<TopField[]>;
+  watchRank(field: string, options?: Ordered & WatchOptions): Watch<Standing | null>;
 }
 export interface Pair extends Handle<Sides, never>, Collection<"fst" | "snd", Sides> {
   fst: Write<[operation: FieldChange], Sides>;
@@ -365,7 +383,7 @@ export interface View<V> extends Defined<Query> {
   read(options?: ReadOptions): Promise<{ value: V; filling: boolean }>;
   /** Waits until the value reaches the given number or contains the given rows. */
   until(goal: NonNullable<V>, options?: CallOptions): Promise<V>;
-  watch(options?: WatchOptions): AsyncGenerator<V, void>;
+  watch(options?: WatchOptions): Watch<V>;
 }
 export interface Trigger extends Defined<TriggerDefinition> {
   /** Returns the trigger's status, or fails with `no_such_trigger` if it is not defined. */
@@ -462,6 +480,7 @@ export type ServerErrorCode =
   | "busy"
   | "confirm_forbidden"
   | "forbidden"
+  | "quota_exceeded"
   | "foreign_host"
   | "foreign_origin"
   | "insufficient"

@@ -27,6 +27,11 @@ export interface KeyvDayflyOptions {
   /** Whether reads wait for the writes of other processes. Default: the client's option. */
   fresh?: Freshness;
   /**
+   * Whether a write fails while the broker is away. With "accept" it succeeds, and is lost if its
+   * replica dies. Default: "fail".
+   */
+  outage?: "fail" | "accept";
+  /**
    * How full the database may be before a write evicts entries that have a TTL, or else fails. Small
    * entries with a TTL may take this percentage of the room that other data leaves. Default: 80.
    */

@@ -9,8 +9,8 @@ export class Sessions<Data extends object = Record<string, unknown>> {
   /** Starts a session, and returns its random id. By default, this fails while the broker is away. */
   create(data: Data): Promise<string>;
   /**
-   * Returns the data, or null if there is no such session. Throws `not_yet` if the replica lacks the
-   * session and is cut off from the others; fail that request, and leave its cookie alone.
+   * Returns the data, or null if there is no such session. Throws if the replica is cut off from the
+   * others and cannot tell; fail that request, and leave its cookie alone.
    */
   get(id: string | null | undefined): Promise<Data | null>;
   /** Replaces the data, and renews the session. A session that has ended stays ended. */
@@ -32,10 +32,13 @@ export interface SessionOptions {
   /** The deadline of each request to the database. Default: the client's if set, or else 1800. */
   deadlineMs?: number;
   /**
-   * Which writes succeed while the broker is away. With "existing", the default, changes and logouts
-   * do, and logins fail. With "accept" all succeed, and with "fail" none does.
+   * Which writes succeed while the broker is away. With "fail", the default, none does. With
+   * "existing", changes and logouts do, and with "accept" also logins.
    */
   outage?: "existing" | "accept" | "fail";
-  /** Whether loading a session waits for changes made at other servers. Default: "best-effort". */
+  /**
+   * Whether loading a session must see the changes made at other servers. Default: true, or
+   * "best-effort" if `outage` lets writes succeed.
+   */
   fresh?: Freshness;
 }

@@ -1,4 +1,4 @@
-// The page of react.test.js. It shows the counter that its state names.
+// The page of react.test.js. It shows the counter that its state names, or parts of a map.
 
 import { StrictMode, useState } from "react";
 import { createRoot } from "react-dom/client";
@@ -16,9 +16,13 @@ function Counter() {
   return <p>{[key, value, connection, error?.code].filter((part) => part !== undefined).join(" ")}</p>;
 }
 
+function Scores() {
+  const scores = window.db.map("scores");
+  const top = useWatch(scores.watchTop(1), { initialValue: [] }).value;
+  const size = useWatch({ watch: (options) => scores.watchSize(options) }).value;
+  const listing = useWatch(window.db.watch({ prefix: "sc" })).value;
+  return <p>{`${top.map(({ field }) => field)} of ${size} in ${listing?.values.length} key`}</p>;
+}
+
 window.root = createRoot(document.querySelector("main"));
-window.root.render(
-  <StrictMode>
-    <Counter />
-  </StrictMode>,
-);
+window.root.render(<StrictMode>{query.has("scores") ? <Scores /> : <Counter />}</StrictMode>);

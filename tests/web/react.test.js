@@ -67,6 +67,16 @@ test("useWatch", async (t) => {
     await eventually(() => assert.equal(pending.size, 0));
   });
 
+  await t.test("follows a ranking, a size and a listing", async (t) => {
+    const { url } = await up(t, "--replicas", "1");
+    const scores = new Dayfly(url, LONG_TIMEOUTS).map("scores");
+    await scores.update({ anna: { type: "gcounter", increment: 1 } });
+    const page = await open(`${site}/?url=${url}&scores`);
+    await shows(page, "p", "anna of 1 in 1 key");
+    await scores.update({ ben: { type: "gcounter", increment: 2 } });
+    await shows(page, "p", "ben of 2 in 1 key");
+  });
+
   await t.test("leaves the browser's six connections to the visible tabs", async (t) => {
     const { url } = await up(t, "--replicas", "1");
     const tabs = [];

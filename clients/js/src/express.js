@@ -1,13 +1,10 @@
 // Stores for express-session and express-rate-limit. They are documented in express.d.ts.
 
-import { keyFor } from "./base/bounds.js";
-import { checkOptions, checkStore } from "./base/error.js";
-import { asStep, COUNT, READ } from "./calls/claims.js";
-import { bestEffort, urgent } from "./calls/policy.js";
-import { HoldingWindow } from "./limits/held-hits.js";
-import { FixedWindow, total } from "./limits/windows.js";
-import { clearCookieAtLogout, saveBeforeResponse } from "./logins/express-responses.js";
+import { followLogout, saveBeforeResponse } from "./logins/express-responses.js";
 import { ExpressSessions } from "./logins/express-sessions.js";
+import { deferred, failIfUsed, isOutage } from "./logins/unavailable-session.js";
+
+export { rateLimitStore } from "./limits/express-store.js";
 
 /**
  * @typedef {import("../index.js").Dayfly} Dayfly
@@ -29,9 +26,11 @@ export function sessionStore(expressSession, db, options = {}) {
   class DayflySessionStore extends expressSession.Store {
     /** @type {(request: SessionRequest) => void} */
     #generate = () => {};
+    /** @type {{id: string, error: any} | undefined} The load whose callback is running after an outage. */
+    #failedLoad;
 
     get = (/** @type {string} */ id, /** @type {Callback | undefined} */ callback) =>
-      report(sessions.get(id), callback);
+      report(sessions.get(id), callback && ((error, session) => this.#finishLoad(id, error, session, callback)));
     set = (
       /** @type {string} */ id,
       /** @type {SessionData} */ session,
@@ -48,6 +47,17 @@ export function sessionStore(expressSession, db, options = {}) {
     length = (/** @type {Callback | undefined} */ callback) => report(sessions.length(), callback);
     clear = (/** @type {Callback | undefined} */ callback) => report(sessions.clear(), callback);
 
+    /** @type {(id: string, error: any, session: unknown, callback: Callback) => void} */
+    #finishLoad(id, error, session, callback) {
+      if (!isOutage(error)) return callback(error, session);
+      this.#failedLoad = { id, error };
+      try {
+        callback(deferred(error));
+      } finally {
+        this.#failedLoad = undefined;
+      }
+    }
+
     /** express-session assigns this, and calls it for a request whose session was not found. */
     set generate(generate) {
       this.#generate = generate;
@@ -55,10 +65,21 @@ export function sessionStore(expressSession, db, options = {}) {
 
     get generate() {
       return (/** @type {SessionRequest} */ request) => {
+        const failure = this.#failedLoad?.id === request.sessionID && this.#failedLoad?.error;
+        this.#failedLoad = undefined;
+        if (failure) return this.#standIn(request, failure);
         this.#generate(request);
         sessions.track(request.sessionID, request.session, { isUnsaved: true, isLogin: true });
         saveBeforeResponse(request, sessions);
       };
+    }
+
+    /** Gives a request an empty session that cannot be saved. It has the real id, for a logout. */
+    #standIn(/** @type {SessionRequest} */ request, /** @type {Error} */ error) {
+      // Outside Express, as in a WebSocket's upgrade, there is no response that could fail later.
+      if (!Reflect.get(request, "res")) throw error;
+      sessions.markUnavailable(super.createSession(request, { cookie: {} }), error);
+      failIfUsed(request, error);
     }
 
     /** Ending the former session is the first write of a login, so it fails early in an outage. */
@@ -74,62 +95,11 @@ export function sessionStore(expressSession, db, options = {}) {
     createSession(/** @type {SessionRequest} */ request, /** @type {SessionData} */ data) {
       const session = sessions.track(request.sessionID, super.createSession(request, data));
       saveBeforeResponse(request, sessions);
-      clearCookieAtLogout(request);
+      followLogout(request);
       return session;
     }
   }
   return new DayflySessionStore();
-}
-
-/**
- * @param {Dayfly} db
- * @param {import("../express.js").RateLimitStoreOptions} options
- * @returns {import("../express.js").RateLimitStore}
- */
-export function rateLimitStore(db, options = {}) {
-  checkOptions(options, ["prefix", "deadlineMs"]);
-  const { prefix = "rate-limit/", deadlineMs } = options;
-  const [read, write] = [asStep(urgent({ deadlineMs })), asStep(bestEffort({ deadlineMs }))];
-  checkStore(db, prefix);
-  let windowMs = 0;
-  const windowOf = (/** @type {string} */ id) => {
-    if (!(windowMs > 0)) throw new TypeError("pass the store to rateLimit() first, with a windowMs above 0");
-    return new HoldingWindow(db, new FixedWindow(db, keyFor(prefix, id), windowMs));
-  };
-  const toHits = (/** @type {import("./limits/windows.js").Slot[]} */ slots) => ({
-    totalHits: total(slots),
-    resetTime: new Date(slots[slots.length - 1].endsAt),
-  });
-  return {
-    prefix,
-    localKeys: false,
-    init(settings) {
-      windowMs = settings.windowMs;
-    },
-    async get(id) {
-      const window = windowOf(id);
-      const slots = await window.inOrder(READ, read, (step) => window.read(step));
-      return slots.length > 0 ? toHits(slots) : undefined;
-    },
-    async increment(id) {
-      const window = windowOf(id);
-      return toHits((await window.inOrder(COUNT, write, (step) => window.add(1, step))).slots);
-    },
-    async decrement(id) {
-      const window = windowOf(id);
-      // It must see the earlier hits, but need not wait for other refunds.
-      await window.inOrder("refund", read, async (step, queuedMs) => {
-        const [slot] = await window.read(step);
-        if (slot) await window.refund(1, slot.endsAt, asStep(write, queuedMs));
-      });
-    },
-    async resetKey(id) {
-      await new HoldingWindow(db, new FixedWindow(db, keyFor(prefix, id), windowMs)).delete(write);
-    },
-    async resetAll() {
-      for await (const { key } of db.list({ prefix, type: "pncounter" })) await db.pncounter(key).delete();
-    },
-  };
 }
 
 /** Passes the outcome to the callback. Without one, returns the promise. */

@@ -7,7 +7,7 @@ import { byteLength, inBatches, pack, unpack } from "./cache/cache-entries.js";
 import { Eviction, KEYV_PREFIX, SMALL_BYTES_MAX } from "./cache/eviction.js";
 import { asStep, distinct, inOrder, READ } from "./calls/claims.js";
 import { checkFresh } from "./calls/fresh.js";
-import { bestEffort, urgent } from "./calls/policy.js";
+import { confirmed, urgent } from "./calls/policy.js";
 
 /**
  * @typedef {import("./cache/cache-entries.js").Stored} Stored
@@ -52,18 +52,19 @@ export class KeyvDayfly {
    * @param {import("../keyv.js").KeyvDayflyOptions} options
    */
   constructor(db, options = {}) {
-    checkOptions(options, ["prefix", "deadlineMs", "fresh", "maxStorePercent"]);
-    const { prefix = KEYV_PREFIX, deadlineMs, fresh, maxStorePercent = 80 } = options;
+    checkOptions(options, ["prefix", "deadlineMs", "fresh", "outage", "maxStorePercent"]);
+    const { prefix = KEYV_PREFIX, deadlineMs, fresh, outage = "fail", maxStorePercent = 80 } = options;
     checkStore(db, prefix);
     checkFresh(fresh);
+    if (outage !== "fail" && outage !== "accept") throw new TypeError('outage must be "fail" or "accept"');
     if (!Number.isInteger(maxStorePercent) || maxStorePercent < 1 || maxStorePercent > 100) {
       throw new TypeError("maxStorePercent must be an integer from 1 to 100");
     }
     this.#db = db;
     this.#prefix = prefix;
     this.#read = { ...urgent({ deadlineMs }), fresh };
-    this.#write = bestEffort({ deadlineMs });
-    this.#eviction = new Eviction(db, { prefix, percent: maxStorePercent, deadlineMs });
+    this.#write = confirmed(outage, { deadlineMs });
+    this.#eviction = new Eviction(db, { prefix, percent: maxStorePercent, write: this.#write });
   }
 
   /** Keyv subscribes to connection errors. Here, every error belongs to a call, which rejects. */

@@ -6,17 +6,19 @@ import { checkOptions } from "./base/error.js";
 import { CONNECTING, LiveValue } from "./watches/live-value.js";
 
 /**
- * @param {import("./watches/live-value.js").Watchable} handle
+ * @param {any} watched
  * @param {{initialValue?: unknown}} options
  */
-export function useWatch(handle, options = {}) {
+export function useWatch(watched, options = {}) {
   checkOptions(options, ["initialValue"]);
-  if (typeof handle?._identity !== "function") {
-    throw new TypeError('useWatch takes the handle of a key or a view, such as db.gcounter("visits")');
+  // A watch sends nothing until it is iterated, so making one during a render is harmless.
+  /** @type {import("./watches/watch.js").WatchOrigin | undefined} */
+  const origin = (typeof watched?.watch === "function" ? watched.watch({}) : watched)?._origin?.();
+  if (!origin) {
+    throw new TypeError('useWatch takes a handle or a watch, such as db.gcounter("a") or db.map("b").watchTop(10)');
   }
   // A component creates a new handle in each render, which must not restart the watch.
-  const { transport, path } = handle._identity();
-  const live = useMemo(() => new LiveValue(handle), [transport, path]);
+  const live = useMemo(() => new LiveValue(origin), [origin.transport, origin.path]);
   const {
     value = options.initialValue,
     error,

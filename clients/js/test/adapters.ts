@@ -19,6 +19,17 @@ export function useNames(db: Dayfly): string[] {
   return useWatch(db.orset<string>("online"), { initialValue: [] }).value;
 }
 
+export function useBoard(db: Dayfly): number {
+  const scores = db.map("scores");
+  const handmade = async function* () {
+    yield 1;
+  };
+  // @ts-expect-error The hook cannot tell whether two generators of the application watch the same.
+  useWatch({ watch: handmade });
+  const top = useWatch({ watch: (options) => scores.watchTop(10, options) }, { initialValue: [] }).value;
+  return top.length + useWatch(scores.watchSize(), { initialValue: 0 }).value;
+}
+
 export const token: Promise<string> = makeToken(makeKey(), { may: ["watch"], types: ["view"] }, { expiresIn: 60 });
 
 declare module "dayfly" {

@@ -40,7 +40,7 @@ test("the option fresh at a server that ignores it", async (t) => {
     }
   });
 
-  await t.test("is best-effort in the session store, unless it is turned off", async () => {
+  await t.test("fails the session store, which cannot tell whether a session exists", async () => {
     sent.length = 0;
     // Only a fresh read can show that an unknown session does not exist.
     for (const fresh of [undefined, false]) {
@@ -53,9 +53,9 @@ test("the option fresh at a server that ignores it", async (t) => {
   });
 });
 
-test("a fresh read waits for a lagging replica, and a session falls back to the local copy", async (t) => {
+test("a fresh read waits for a lagging replica, and a best-effort session falls back to the local copy", async (t) => {
   const { clients, apart } = await twoNodes(t);
-  const [near, far] = clients.map((db) => sessionStore(session, db));
+  const [near, far] = clients.map((db) => sessionStore(session, db, { fresh: "best-effort" }));
   await near.set("a", { cookie: {}, cart: 1 });
   let count;
   await apart(async () => {
@@ -77,8 +77,19 @@ test("a replica holds a best-effort read only once, even if it lacks the session
     if (sent.push(init.headers["dayfly-fresh"]) > 1) return fetch(target, init);
     return Response.json({ error: { code: "not_yet", message: "behind" } }, { status: 503 });
   };
-  const store = sessionStore(session, new Dayfly(url, { ...LONG_TIMEOUTS, fetch: lagging }));
+  const store = sessionStore(session, new Dayfly(url, { ...LONG_TIMEOUTS, fetch: lagging }), { fresh: "best-effort" });
   await store.set("a", { cookie: {}, user: "ann" });
   assert.equal((await store.get("a")).user, "ann");
   assert.deepEqual(sent, ["best-effort", undefined]);
+});
+
+test("a session's load is repeated until it is fresh, as when a peer has just been cut off", async (t) => {
+  const { url } = await up(t, "--replicas", "1");
+  const outdated = [true, true];
+  const catchingUp = (target, init) =>
+    target.includes("/v1/read") && outdated.pop()
+      ? Response.json({ values: [{ value: true }, { value: "{}" }] }, { headers: { "dayfly-fresh": "false" } })
+      : fetch(target, init);
+  const store = sessionStore(session, new Dayfly(url, { ...LONG_TIMEOUTS, fetch: catchingUp }));
+  assert.deepEqual([await store.get("ended"), outdated], [null, []]);
 });

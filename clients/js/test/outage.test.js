@@ -21,7 +21,7 @@ test("while the broker is away", async (t) => {
   const other = new Dayfly((await dayfly(t, [...command, broker])).url, LONG_TIMEOUTS);
   const { url } = await dayfly(t, [...command, proxy.url]);
   const db = new Dayfly(url, LONG_TIMEOUTS);
-  const [store, hits] = [sessionStore(session, db), rateLimitStore(db)];
+  const [store, hits] = [sessionStore(session, db, { outage: "existing" }), rateLimitStore(db, { prefix: "hits/" })];
   const limiters = ["fixed", "sliding"].map((algorithm) => ({ limit: 5, windowMs: HOUR_MS, algorithm }));
   hits.init({ windowMs: HOUR_MS });
   await store.set("before", login("anna"));
@@ -36,8 +36,9 @@ test("while the broker is away", async (t) => {
     await assert.rejects(db.gcounter("n").increment(1, { confirm: "never" }), TypeError);
   });
 
-  await t.test("logouts succeed and logins fail, unless the store says otherwise", async () => {
-    const strict = sessionStore(session, new Dayfly(url), { outage: "fail" });
+  await t.test("sessions fail, unless the store says otherwise", async () => {
+    const strict = sessionStore(session, new Dayfly(url));
+    await assert.rejects(strict.get("before"), { code: "no_replica", message: /the broker cannot be reached/ });
     await assert.rejects(store.set("rejected", login("ben")), { code: "no_replica" });
     await assert.rejects(strict.destroy("before"), { name: "DayflyError" });
     await store.touch("before", await store.get("before"));
@@ -76,7 +77,7 @@ test("while the broker is away", async (t) => {
     for (const options of limiters) await db.limiter("l", { ...options, limit: 9 }).hit("a");
     await eventually(async () => {
       assert.deepEqual(Object.keys(await sessionStore(session, other).all()), ["during"]);
-      assert.deepEqual([await other.gcounter("n").get(), await other.pncounter("rate-limit/a").get()], [4, 3]);
+      assert.deepEqual([await other.gcounter("n").get(), await other.pncounter("hits/a").get()], [4, 3]);
       for (const options of limiters)
         assert.equal((await other.limiter("l", { ...options, limit: 9 }).peek("a")).remaining, 3);
     });
@@ -87,7 +88,7 @@ test("the stores have a short deadline, unless the client sets one", async () =>
   const waits = [];
   const fetch = (_url, { headers }) => (waits.push(headers.prefer), Promise.reject(new Error("down")));
   await assert.rejects(sessionStore(session, new Dayfly("http://unused", { fetch })).get("a"), { code: "unreachable" });
-  assert.equal(waits[0], "wait=1");
+  assert.equal(waits[0], "outage=fail, wait=1");
   waits.length = 0;
   const onRetry = () => assert.fail("stop");
   const hasty = new Dayfly("http://unused", { fetch, onRetry, deadlineMs: 500 });

@@ -31,14 +31,16 @@ export async function eventually(check) {
  * tests' `free_port`, the UDP port with its number stays bound as a lock.
  */
 export function freePort() {
-  return eventually(async () => {
-    const port = randomInt(10_000, 30_000);
-    await once(createSocket("udp4").unref().bind(port, "127.0.0.1"), "listening");
-    const server = createServer().listen(port, "127.0.0.1");
-    await once(server, "listening");
-    await once(server.close(), "close");
-    return port;
-  });
+  return eventually(() => reservePort(randomInt(10_000, 30_000)));
+}
+
+/** Like `freePort`, for a given port. Rejects if that is taken. */
+export async function reservePort(port) {
+  await once(createSocket("udp4").unref().bind(port, "127.0.0.1"), "listening");
+  const server = createServer().listen(port, "127.0.0.1");
+  await once(server, "listening");
+  await once(server.close(), "close");
+  return port;
 }
 
 /** Starts a program, and waits for output that matches `ready`, whose group is its URL. */
@@ -67,7 +69,8 @@ export async function dayfly(t, args) {
   return server;
 }
 
-export const up = (t, ...args) => dayfly(t, ["up", ...(args.includes("--data") ? [] : ["--data", ":memory:"]), ...args]);
+export const up = (t, ...args) =>
+  dayfly(t, ["up", ...(args.includes("--data") ? [] : ["--data", ":memory:"]), ...args]);
 export const clusterName = () => `js-${randomUUID().slice(0, 8)}`;
 
 export async function nodes(t, count, ...args) {

@@ -6,6 +6,7 @@ import http from "node:http";
 import { test } from "node:test";
 import { Dayfly } from "dayfly";
 import { sessionStore } from "dayfly/express";
+import { KeyvDayfly } from "dayfly/keyv";
 import { Sessions } from "dayfly/sessions";
 import express from "express";
 import session from "express-session";
@@ -74,7 +75,10 @@ function expressSite(db, { store, ...options } = {}) {
     show,
   );
   app.get("/logout", (request, _, next) => request.session.destroy(next), show);
+  app.get("/careless-logout", (request, response) => (request.session.destroy(), response.json({})));
   app.get("/view", show);
+  app.get("/stream", (request, response) => response.writeHead(200).end(JSON.stringify(request.session.user)));
+  app.get("/static", (_, response) => response.json({}));
   return app;
 }
 
@@ -83,6 +87,7 @@ function plainSite(db) {
   const sessions = new Sessions(db);
   async function page(request, response) {
     const { pathname, searchParams } = new URL(request.url, "http://site");
+    if (pathname === "/static") return response.end("{}");
     const [id, value] = [request.headers.cookie?.split("=")[1], searchParams.get("value")];
     let data = await sessions.get(id);
     if (pathname.endsWith("login"))
@@ -126,35 +131,43 @@ async function randomOutages(urls, whileCut) {
     const { cookie } = user;
     const data = await user.visit(`${url}/${action}?value=${value}`);
     const kind = action.endsWith("login") ? "login" : action;
-    if (typeof data === "number") {
-      // A failed request has no effect, so the expectation stays.
-      assert.deepEqual([data, isCut, user.cookie], [503, true, cookie]);
-      return seen.add(kind === "login" ? "rejected login" : "undecided");
-    }
-    if (isCut) seen.add(`${kind} in an outage`);
+    seen.add(isCut ? `rejected ${kind}` : kind);
+    // A failed request has no effect, so the expectation stays.
+    if (isCut) return assert.deepEqual([data, user.cookie], [503, cookie]);
     if (kind === "login") user.expected = { user: value, value };
     if (kind === "change") user.expected.value = value;
     if (kind === "logout") [user.expected, ended[ended.length]] = [{}, cookie];
-    assert.equal(data.user, user.expected.user);
+    assert.deepEqual(data, user.expected);
+  }
+
+  /** No server accepts a copy of a cookie after its logout, and each serves pages without a session. */
+  async function replay(cookie, areCut) {
+    for (const [index, url] of urls.entries()) {
+      assert.deepEqual(await browser(cookie).visit(`${url}/view`), areCut[index] ? 503 : {});
+      assert.deepEqual(await browser(cookie).visit(`${url}/static`), {});
+      if (areCut[index]) seen.add("replay at a server that is cut off");
+    }
   }
 
   for (const cuts = [...CUTS, ...CUTS]; cuts.length > 0;) {
     const [areCut] = cuts.splice(below(cuts.length), 1);
+    // Each cut begins with sessions that both servers have.
+    for (const user of browsers) await request(user, pick(urls), false, `before-${cuts.length}`);
     await whileCut(areCut, async () => {
       for (let number = 0; number < REQUESTS_PER_CUT; number++) {
         const index = below(2);
         await request(pick(browsers), urls[index], areCut[index], `${cuts.length}-${number}`);
+        if (ended.length > 0) await replay(ended.at(-1), areCut);
       }
     });
     for (const user of [...browsers, ...ended.splice(0).map(browser)]) {
       for (const url of urls) assert.deepEqual(await user.visit(`${url}/view`), user.expected);
     }
-    // The browser has forgotten the cookie of its logout, or a server that is cut off would accept
-    // it.
     for (const { cookie, expected } of browsers) assert.ok(expected.user || !/=./.test(cookie), cookie);
   }
-  const situations = ["change in an outage", "logout in an outage", "rejected login", "undecided", "view in an outage"];
-  assert.deepEqual([...seen].sort(), situations);
+  const kinds = ["change", "login", "logout", "view"];
+  const situations = [...kinds, ...kinds.map((kind) => `rejected ${kind}`), "replay at a server that is cut off"];
+  assert.deepEqual([...seen].sort(), situations.sort());
 }
 
 test("sessions on two servers", async (t) => {
@@ -162,7 +175,7 @@ test("sessions on two servers", async (t) => {
   const sites = (t, site, options) => Promise.all(servers.map(({ db }) => serve(t, site(db, options))));
 
   for (const site of [expressSite, plainSite]) {
-    await t.test(`random outages undo no login, change or logout: ${site.name}`, async (t) => {
+    await t.test(`no server accepts a session after its logout, in random outages: ${site.name}`, async (t) => {
       await randomOutages(await sites(t, site), whileCut);
     });
   }
@@ -195,7 +208,9 @@ test("sessions on two servers", async (t) => {
 
   await t.test("in an outage", async (t) => {
     const [healthy, isolated] = await sites(t, expressSite);
-    const [, eager] = await sites(t, expressSite, { saveUninitialized: true });
+    const [, eager] = await sites(t, expressSite, { saveUninitialized: true, store: { outage: "existing" } });
+    const [, rolling] = await sites(t, expressSite, { saveUninitialized: true, rolling: true, unset: "destroy" });
+    const [, stale] = await sites(t, expressSite, { store: { fresh: "best-effort" } });
     const [, accepting] = await sites(t, expressSite, { store: { outage: "accept" } });
     const [anna, ben, cleo] = [browser(), browser(), browser()];
     await anna.visit(`${healthy}/login?value=anna`);
@@ -209,6 +224,20 @@ test("sessions on two servers", async (t) => {
       // A login that ignores the error of `regenerate` fails too, and leaves the former session
       // alone.
       assert.equal(await anna.visit(`${isolated}/careless-login?value=dora`), 503);
+      // Whatever express-session is told to do, a session that it could not load stays as it is.
+      const { cookie } = anna;
+      assert.deepEqual([await anna.visit(`${rolling}/static`), anna.cookie], [{}, cookie]);
+      assert.deepEqual([await anna.visit(`${rolling}/plain-login?value=dora`), anna.cookie], [503, cookie]);
+      await assert.rejects(anna.visit(`${isolated}/stream`), { code: "ECONNRESET" });
+      // A logout that ignores its outcome reports no success.
+      assert.equal(await browser(cookie).visit(`${stale}/careless-logout`), 503);
+      // A client with several URLs loads from the replica that has the broker.
+      const failingOver = new Dayfly([servers[1].url, servers[0].url], LONG_TIMEOUTS);
+      assert.equal((await browser(cookie).visit(`${await serve(t, expressSite(failingOver))}/view`)).user, "anna");
+      assert.equal((await anna.visit(`${eager}/change?value=pears`)).value, "pears");
+      // A cache reports that its write may be lost.
+      await assert.rejects(new KeyvDayfly(servers[1].db).delete("price"), { code: "no_replica" });
+      assert.equal(await new KeyvDayfly(servers[1].db, { outage: "accept" }).set("price", "20"), true);
       // An empty session fails no page, but storing a user in it is a login.
       for (let page = 0; page < 2; page++) assert.deepEqual(await ben.visit(`${eager}/view`), {});
       assert.equal(await ben.visit(`${eager}/plain-login?value=ben`), 503);

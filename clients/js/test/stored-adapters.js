@@ -44,7 +44,12 @@ export async function expressSite(t, db) {
   const store = sessionStore(session, db);
   const app = express();
   const keyGenerator = (req) => req.params.id;
-  const limiter = rateLimit({ store: rateLimitStore(db), limit: LIMIT, windowMs: LIFETIME_MS, keyGenerator });
+  const limiter = rateLimit({
+    store: rateLimitStore(db, { prefix: "rate-limit/" }),
+    limit: LIMIT,
+    windowMs: LIFETIME_MS,
+    keyGenerator,
+  });
   app.get("/limited/:id", limiter, (req, res) => res.json({ remaining: req.rateLimit.remaining }));
   app.use(
     session({ store, cookie: { maxAge: LIFETIME_MS }, secret: "stored", resave: false, saveUninitialized: false }),

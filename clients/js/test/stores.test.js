@@ -64,7 +64,7 @@ test("the stores", async (t) => {
     const recording = (url, init) => (sent.push(init.headers["dayfly-fresh"]), fetch(url, init));
     const client = new Dayfly(server.url, { deadlineMs: TEST_TIMEOUT_MS, fetch: recording });
     assert.equal(await sessionStore(session, client, { fresh: true }).get("unknown"), null);
-    assert.deepEqual(sent.splice(0), ["true"]);
+    assert.deepEqual(sent.splice(0), ["best-effort"]);
     await client.limiter("fresh", { limit: 2, windowMs: HOUR_MS }).hit("without-ttl", { fresh: true });
     assert.deepEqual(sent, ["true", undefined, undefined]);
   });
@@ -86,12 +86,12 @@ test("a replica that lacks a logout does not serve the session", async () => {
   for (const urls of [["http://behind.invalid", "http://current.invalid"], ["http://slow.invalid"]]) {
     let hasArrived = false;
     async function fetch(url, { headers }) {
-      hasArrived ||= url.includes("slow") && headers.prefer === "wait=1" && !headers["dayfly-fresh"];
+      hasArrived ||= url.includes("slow") && headers.prefer.endsWith("wait=1") && !headers["dayfly-fresh"];
       const isBehind = !hasArrived && !url.includes("current");
       if (isBehind && headers["dayfly-after"]) {
         return Response.json({ error: { code: "not_yet", message: "behind" } }, { status: 503 });
       }
-      return Response.json({ values: [{ value: isBehind }, { value: "{}" }] });
+      return Response.json({ values: [{ value: isBehind }, { value: "{}" }] }, { headers: { "dayfly-fresh": "true" } });
     }
     const db = new Dayfly(urls, { fetch, deadlineMs: TEST_TIMEOUT_MS, session: `01${"ab".repeat(16)}01` });
     assert.equal(await sessionStore(session, db).get("anna"), null);

@@ -1,6 +1,7 @@
 import { bindMethods } from "../base/bind.js";
 import { checkOptions } from "../base/error.js";
 import { keepsRunning } from "../base/platform.js";
+import { TOKEN_CACHE, TokenCache } from "../calls/access-token.js";
 import { distinct, IN_ORDER, modeOf, READ } from "../calls/claims.js";
 import { FRESH, FRESH_HEADER, isDataPath } from "../calls/fresh.js";
 import { KEEPS_RUNNING, WITH_DEADLINES } from "../calls/policy.js";
@@ -35,6 +36,7 @@ import {
 
 const CONNECTION_OPTIONS = [
   "token",
+  "fetchToken",
   "tokenHeader",
   "headers",
   "fetch",
@@ -58,6 +60,7 @@ export class Dayfly {
 
   constructor(/** @type {string | URL | readonly (string | URL)[]} */ urls, /** @type {ClientOptions} */ options = {}) {
     checkOptions(options, [...CONNECTION_OPTIONS, ...DATA_OPTIONS]);
+    options = withTokenCache(options);
     this.#transport = new Transport(urls, options);
     this.session = this.#transport.session;
     Object.defineProperty(this, URLS, { value: String(urls) });
@@ -105,6 +108,10 @@ export class Dayfly {
   trigger = (/** @type {string} */ name) => new Trigger(this.#transport, "triggers", name);
   limiter = (/** @type {string} */ name, /** @type {import("../../index.js").LimiterOptions} */ options) =>
     new Limiter(this, name, options);
+
+  forgetToken() {
+    this.#transport.forgetToken();
+  }
 
   async batch(/** @type {unknown[]} */ operations, /** @type {Options & {changed?: boolean}} */ options = {}) {
     checkOptions(options, [...WRITE_OPTIONS, "changed"]);
@@ -233,4 +240,16 @@ export class Dayfly {
     }
     return json;
   }
+}
+
+/**
+ * Replaces `fetchToken` by a `token` callback with a cache, which derived clients then share.
+ * @returns {ClientOptions}
+ */
+function withTokenCache(/** @type {ClientOptions} */ { fetchToken, ...options }) {
+  if (fetchToken === undefined) return options;
+  if (typeof fetchToken !== "function") throw new TypeError("fetchToken must be a function that returns a token");
+  if (options.token !== undefined) throw new TypeError("pass token or fetchToken, but not both");
+  const cache = new TokenCache(fetchToken);
+  return { ...options, token: cache.get, [TOKEN_CACHE]: cache };
 }

@@ -37,11 +37,6 @@ class Defined {
     await this.#transport.send({ method: "DELETE", path: this.#path, write: true }, options);
   }
 
-  /** Handles with the same transport and path stand for the same value. */
-  _identity() {
-    return { transport: this.#transport, path: this.#path };
-  }
-
   async _ask(/** @type {string | undefined} */ until, /** @type {Options} */ options = {}) {
     checkOptions(options, !until && isDataPath(this.#path) ? READ_OPTIONS : CALL_OPTIONS);
     return (

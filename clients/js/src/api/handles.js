@@ -69,11 +69,6 @@ class Handle {
     return this._watch({}, (/** @type {ValueBody | undefined} */ json) => this.#value(json), options);
   }
 
-  /** Handles with the same transport and path stand for the same value. */
-  _identity() {
-    return { transport: this.#transport, path: this.#path };
-  }
-
   async delete(/** @type {Options} */ options = {}) {
     checkOptions(options, WRITE_OPTIONS);
     await this.#transport.send(

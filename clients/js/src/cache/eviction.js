@@ -99,6 +99,8 @@ export class Eviction {
   #prefix;
   #percent;
   #options;
+  /** The options of the writes that store entries. */
+  #write;
   /** How full the store may be for a small entry, and until when that holds. */
   #small = { percent: 0, until: 0 };
   /** The end of the pause for each kind of entry. */
@@ -106,15 +108,16 @@ export class Eviction {
 
   /**
    * @param {Dayfly} db
-   * @param {{prefix: string, percent: number, deadlineMs?: number}} options
+   * @param {{prefix: string, percent: number, write: import("../../index.js").WriteOptions}} options
    */
-  constructor(db, { prefix, percent, deadlineMs }) {
+  constructor(db, { prefix, percent, write }) {
     this.#db = db;
     this.#caches = Caches.of(db);
     this.#caches.prefixes.add(prefix);
     this.#prefix = prefix;
     this.#percent = percent;
-    this.#options = { deadlineMs };
+    this.#options = { deadlineMs: write.deadlineMs };
+    this.#write = write;
   }
 
   noteHit(/** @type {string} */ name) {
@@ -150,9 +153,7 @@ export class Eviction {
     /** @type {number} */ queuedMs,
   ) {
     const percent = kind === "small" && performance.now() < this.#small.until ? this.#small.percent : this.#percent;
-    const error = await fullness(
-      this.#db.batch(batch, asStep({ ...bestEffort(this.#options), [STORE_PERCENT]: percent }, queuedMs)),
-    );
+    const error = await fullness(this.#db.batch(batch, asStep({ ...this.#write, [STORE_PERCENT]: percent }, queuedMs)));
     if (!error) this.#pausedUntil[kind] = 0;
     return error;
   }

@@ -1,9 +1,10 @@
 // What all calls of a client share: its URLs, credentials, session and outage detector.
 
-import { DayflyError, isControlFlow } from "../base/error.js";
-import { aborted, timing, within } from "../base/time.js";
+import { DayflyError } from "../base/error.js";
+import { aborted, timing } from "../base/time.js";
 import { Exchanges } from "../wire/exchanges.js";
 import { LOCAL } from "../wire/local.js";
+import { callForToken, TOKEN_CACHE } from "./access-token.js";
 import { LossDetector } from "./loss.js";
 import { Order } from "./order.js";
 import { OutageDetector, PROBE_TIMEOUT_MS } from "./outage.js";
@@ -36,7 +37,10 @@ import { Session } from "./session.js";
  * @property {{token: string, opaque: string}} [attached] The session's part of `headers`.
  *
  * @typedef {import("../wire/exchanges.js").Result} Result
- * @typedef {import("../../index.js").Options & {[LOCAL]?: import("../wire/local.js").Local}} ClientOptions
+ * @typedef {import("../../index.js").Options & {
+ *   [LOCAL]?: import("../wire/local.js").Local,
+ *   [TOKEN_CACHE]?: import("./access-token.js").TokenCache,
+ * }} ClientOptions
  * @typedef {{deadlineMs: number, timeoutMs: number, onRetry?: (error: DayflyError) => void}} Limits
  */
 
@@ -62,6 +66,7 @@ export class Cluster {
     if (this.urls.length === 0) throw new TypeError("at least one URL is required");
     if (!/^[\w!#$%&'*+.^`|~-]+$/.test(options.tokenHeader ?? "x")) throw new TypeError("tokenHeader is no header name");
     this.options = options;
+    this.tokenCache = options[TOKEN_CACHE];
     /** @type {import("../wire/local.js").Local | undefined} */
     this.local = options[LOCAL];
     this.session.import(options.session || "");
@@ -125,7 +130,7 @@ export class Cluster {
     const { token } = this.options;
     if (typeof token !== "function") return this.#setToken(headers, token, signal);
     if (signal?.aborted) throw aborted(signal);
-    return fetchToken(token, limitMs, signal).then((text) => this.#setToken(headers, text, signal));
+    return callForToken(token, limitMs, signal).then((text) => this.#setToken(headers, text, signal));
   }
 
   /**
@@ -138,7 +143,11 @@ export class Cluster {
     if (!token) return;
     // Validate here, because the error of an HTTP client would contain the access token.
     if (!/^[!-~]+\s*$/.test(token)) throw new DayflyError("bad_token", "the access token contains invalid characters");
-    headers.set(this.options.tokenHeader?.toLowerCase() ?? "authorization", `Bearer ${token}`.trimEnd());
+    headers.set(this.tokenHeader, `Bearer ${token}`.trimEnd());
+  }
+
+  get tokenHeader() {
+    return this.options.tokenHeader?.toLowerCase() ?? "authorization";
   }
 
   /**
@@ -179,20 +188,6 @@ export class Cluster {
   /** @type {(url: string, limitMs: number, signal?: AbortSignal) => Promise<any>} */
   #checkHealth(url, limitMs, signal) {
     return this.attempt(url, { method: "GET", path: "/healthz", headers: this.headers() }, limitMs, 0, signal);
-  }
-}
-
-/**
- * @param {() => string | undefined | Promise<string | undefined>} callback
- * @param {number} limitMs
- * @param {AbortSignal | undefined} signal
- */
-async function fetchToken(callback, limitMs, signal) {
-  try {
-    return await within(limitMs, signal, callback());
-  } catch (cause) {
-    if (isControlFlow(cause)) throw cause;
-    if (!signal?.aborted) throw new DayflyError("no_token", `the token callback failed: ${cause}`, { cause });
   }
 }
 

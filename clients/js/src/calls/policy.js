@@ -11,7 +11,10 @@ export const ACCEPT_INCOMPLETE = Symbol.for("dayfly.acceptIncomplete");
 /** The key of an internal option, with which `db.read` also returns `deadlines` and `isFresh`. */
 export const WITH_DEADLINES = Symbol.for("dayfly.withDeadlines");
 
-/** The key of an internal option, with which a write waits for a broker that works. */
+/**
+ * The key of an internal option, with which a write waits for a broker that works. With "fail", a
+ * best-effort read does the same, and is repeated until it is fresh.
+ */
 export const OUTAGE = Symbol.for("dayfly.outage");
 /** The key of an internal option, with which a write fails if the store is fuller than that. */
 export const STORE_PERCENT = Symbol.for("dayfly.storePercent");

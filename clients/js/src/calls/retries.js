@@ -39,8 +39,10 @@ const SESSION_WAIT_SECONDS = 1;
 const POLL_SECONDS_MAX = 25;
 /** A watch calls its token callback again if the callback has not returned within this time. */
 const TOKEN_TIMEOUT_MS = 30_000;
-/** Starts the message with which a replica rejects a write that must fail in an outage. */
+/** Starts the message with which a replica rejects a call that must fail in an outage. */
 const BROKER_AWAY = "the broker cannot be reached";
+const NOT_FRESH = "this replica may lack recent writes";
+const TOKEN_ERRORS = ["bad_token", "forbidden"];
 /** How often a write is repeated at a replica that has applied it, but could not confirm it. */
 const STAYS_MAX = 2;
 const LOST = "earlier writes of this session appear to be lost, and the session no longer waits for them";
@@ -60,6 +62,7 @@ export class Retries {
   #tries = 0;
   #stays = 0;
   #isStaying = false;
+  #hasRenewedToken = false;
   /** @type {Map<string, DayflyError> | undefined} The latest error of each URL. */
   #errors;
   /** @type {any} The error to report. */
@@ -91,11 +94,11 @@ export class Retries {
       const authorizing = followed ? undefined : this.#authorize();
       if (authorizing) await authorizing;
       const attempt = followed?.attempt ?? this.#prepare();
-      const result = followed?.result ?? (await this.#send(attempt));
+      const result = followed?.result ?? this.#checkFreshness(await this.#send(attempt));
       this.#call.inDoubt ||= this.#call.write && (!result.error || result.inDoubt);
       if (!result.error) return this.#succeed(attempt, result);
       this.#noteFailure(attempt, result);
-      if (this.#dropUnsupportedOption()) continue;
+      if (this.#dropUnsupportedOption() || this.#renewToken()) continue;
       if (isLast) throw this.#error;
       const index = this.#index;
       if (await this.#prepareRetry(attempt, result)) continue;
@@ -169,6 +172,20 @@ export class Retries {
 
   #send(/** @type {Attempt} */ attempt) {
     return this.#call.stream && attempt.after ? this.#probeAndStream(attempt) : this.#cluster.exchanges.send(attempt);
+  }
+
+  /** @returns {Result} */
+  #checkFreshness(/** @type {Result} */ result) {
+    if (result.error || this.#call.outage !== "fail" || result.headers.get(FRESH_HEADER) !== "false") return result;
+    return { error: new DayflyError("no_replica", NOT_FRESH, { status: 503 }), retry: true };
+  }
+
+  /** Returns whether the call is repeated with a new token. The user's rights may have changed. */
+  #renewToken() {
+    const { tokenCache, tokenHeader } = this.#cluster;
+    if (!tokenCache || this.#hasRenewedToken || !TOKEN_ERRORS.includes(this.#error.code)) return false;
+    tokenCache.doubt(this.#call.headers.get(tokenHeader));
+    return (this.#hasRenewedToken = this.#mayRepeat());
   }
 
   /** Repeats a failing token callback until the deadline, for example while a device wakes up. */

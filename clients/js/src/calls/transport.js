@@ -48,6 +48,8 @@ const CONFIRMATIONS = ["local", "best-effort", "broker", "stored"];
 export class Transport {
   /** @type {Set<(path: string, body: string) => void>} Called after each write, even a failed one. */
   writeObservers = new Set();
+  /** @type {Set<() => void>} Called when the client forgets its token. */
+  tokenObservers = new Set();
   /** @type {import("../wire/local.js").Local | undefined} */
   #local;
   #options;
@@ -71,6 +73,21 @@ export class Transport {
 
   parse(/** @type {string} */ text) {
     return parse(text, this.#options);
+  }
+
+  get isLocal() {
+    return this.#local !== undefined;
+  }
+
+  forgetToken() {
+    this.#cluster.tokenCache?.forget();
+    this.feeds.restart();
+    for (const observe of this.tokenObservers) observe();
+  }
+
+  /** Renews a cached token before its next use. */
+  doubtToken() {
+    this.#cluster.tokenCache?.doubt();
   }
 
   /** Reads a key from the replica in this process, or returns undefined if `send` is needed. */
@@ -199,7 +216,7 @@ export class Transport {
       isResumed,
       prefer,
       confirm: write ? options.confirm : undefined,
-      outage: write ? options[OUTAGE] : undefined,
+      outage: options[OUTAGE],
       storePercent: options[STORE_PERCENT],
       isUrgent: options[URGENT],
       acceptIncomplete: !write && (options[ACCEPT_INCOMPLETE] ?? this.#options.acceptIncomplete),

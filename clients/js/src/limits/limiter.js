@@ -6,6 +6,7 @@ import { FRESH } from "../calls/fresh.js";
 import { bestEffort, urgent } from "../calls/policy.js";
 import { CALL_OPTIONS, READ_OPTIONS } from "../calls/transport.js";
 import { HoldingWindow } from "./held-hits.js";
+import { claimScope } from "./scopes.js";
 import { FixedWindow, SlidingWindow, total } from "./windows.js";
 
 /**
@@ -42,6 +43,9 @@ export class Limiter {
     if (!Object.hasOwn(WINDOWS, algorithm)) throw new TypeError('algorithm must be "fixed" or "sliding"');
     checkPositive("limit", limit);
     checkPositive("windowMs", windowMs);
+    if (!claimScope(db, `${algorithm} ${name}/`, windowMs)) {
+      throw new TypeError(`a limiter named ${name} exists with another window; give each limit its own name`);
+    }
     this.#limit = limit;
     this.#isFixed = algorithm === "fixed";
     this.#isFresh = Reflect.get(db, FRESH);

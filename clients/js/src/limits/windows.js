@@ -13,6 +13,8 @@ import { bestEffort } from "../calls/policy.js";
 
 /** The number of slots in a sliding window. */
 const SLOTS = 10;
+/** Hits that would count this much longer than a window were counted with a longer one. */
+const SKEW_MS = 5000;
 
 /** Returns the number of hits in all slots. */
 export function total(/** @type {Slot[]} */ slots) {
@@ -33,7 +35,8 @@ export class FixedWindow {
     if (value <= 0) return [];
     // A race with a deletion can remove the TTL, and a full counter would then stay full forever.
     if (expiresAt === undefined) await this.handle.expire({ ...bestEffort(options), ...this.#ttl() });
-    return [{ count: Number(value), endsAt: expiresAt ?? Date.now() + this.windowMs }];
+    const endsAt = expiresAt ?? Date.now() + this.windowMs;
+    return [{ count: Number(value), endsAt: this.#isTooLong(endsAt) ? await this.#shorten(options) : endsAt }];
   }
 
   /** @returns {Promise<Addition>} */
@@ -43,17 +46,26 @@ export class FixedWindow {
     const batched = this.handle._hitInBatch?.(hit, options);
     const count = (batched && (await batched)) ?? (await this.handle._send(hit, options)).json;
     // The response to a retry has no value if the window has ended since the first attempt.
-    const endsAt = count.expires_at ?? Date.now();
+    let endsAt = count.expires_at ?? Date.now();
+    if (this.#isTooLong(endsAt)) endsAt = await this.#shorten(options);
     return { slots: [{ count: Math.max(cost, Number(count.value)), endsAt }], endsAt };
   }
 
   async refund(/** @type {number} */ cost, /** @type {number} */ endsAt, /** @type {CallOptions} */ options = {}) {
-    try {
-      await this.handle.decrement(cost, { ...options, expiresAt: endsAt, ttlIfNone: true });
-    } catch (error) {
-      // The replica rejects a deadline in the past, which keeps the refund out of the next window.
-      if (error.code !== "bad_value") throw error;
-    }
+    // A deadline in the past keeps the refund out of the next window.
+    await this.handle.decrement(cost, { ...options, expiresAt: endsAt, ttlIfNone: true }).catch(ignorePastDeadline);
+  }
+
+  #isTooLong(/** @type {number} */ endsAt) {
+    return endsAt > Date.now() + this.windowMs + SKEW_MS;
+  }
+
+  /** Applies this window to a counter that began with a longer one, and returns its new end. */
+  async #shorten(/** @type {CallOptions} */ options) {
+    // With a relative TTL, a client whose clock is slow would extend the window with every hit.
+    const expiresAt = Date.now() + this.windowMs;
+    await this.handle.expire({ ...bestEffort(options), expiresAt }).catch(ignorePastDeadline);
+    return expiresAt;
   }
 
   #ttl() {
@@ -72,13 +84,13 @@ export class SlidingWindow {
   }
 
   async read(/** @type {CallOptions} */ options) {
-    return currentSlots(await this.handle.get(options));
+    return this.#currentSlots(await this.handle.get(options));
   }
 
   /** @returns {Promise<Addition>} */
   async add(/** @type {number} */ cost, /** @type {CallOptions} */ options) {
     const endsAt = Math.ceil(Date.now() / this.#slotMs) * this.#slotMs + this.windowMs;
-    return { slots: currentSlots(await this.#update(endsAt, { increment: cost }, options)), endsAt };
+    return { slots: this.#currentSlots(await this.#update(endsAt, { increment: cost }, options)), endsAt };
   }
 
   async refund(/** @type {number} */ cost, /** @type {number} */ endsAt, /** @type {CallOptions} */ options) {
@@ -93,13 +105,19 @@ export class SlidingWindow {
     const expiresIn = (this.windowMs + this.#slotMs) / 1000;
     return this.handle.update({ [endsAt]: { type: "pncounter", ...change, expiresIn, ttlIfNone: true } }, options);
   }
+
+  /** @returns {Slot[]} */
+  #currentSlots(/** @type {import("../../index.js").Fields} */ fields) {
+    const now = Date.now();
+    const latest = now + this.windowMs + this.#slotMs + SKEW_MS;
+    return Object.entries(fields)
+      .map(([name, field]) => ({ count: Number(field.pncounter), endsAt: Number(name) }))
+      .filter(({ count, endsAt }) => count > 0 && endsAt > now && endsAt <= latest)
+      .sort((a, b) => a.endsAt - b.endsAt);
+  }
 }
 
-/** @returns {Slot[]} */
-function currentSlots(/** @type {import("../../index.js").Fields} */ fields) {
-  const now = Date.now();
-  return Object.entries(fields)
-    .map(([name, field]) => ({ count: Number(field.pncounter), endsAt: Number(name) }))
-    .filter(({ count, endsAt }) => count > 0 && endsAt > now)
-    .sort((a, b) => a.endsAt - b.endsAt);
+/** A replica rejects a deadline that has passed. */
+function ignorePastDeadline(/** @type {{code?: string}} */ error) {
+  if (error.code !== "bad_value") throw error;
 }

@@ -32,6 +32,8 @@ export class ExpressSessions {
   #rejected = new WeakMap();
   /** @type {WeakSet<object>} The session objects whose snapshot a queued save may still replace. */
   #saved = new WeakSet();
+  /** @type {WeakMap<object, Error>} The empty session objects that stand in for one that could not be loaded. */
+  #unavailable = new WeakMap();
 
   /**
    * @param {import("../../index.js").Dayfly} db
@@ -68,6 +70,10 @@ export class ExpressSessions {
     return this.#rejected.has(session) && this.#rejected.get(session) === itemsOf(session);
   }
 
+  markUnavailable(/** @type {SessionData} */ session, /** @type {Error} */ error) {
+    this.#unavailable.set(session, error);
+  }
+
   get(/** @type {string} */ id) {
     return this.#stored.inOrder(id, READ, () => this.#load(id));
   }
@@ -78,6 +84,7 @@ export class ExpressSessions {
   }
 
   async set(/** @type {string} */ id, /** @type {SessionData} */ session) {
+    if (this.#unavailable.has(session)) throw this.#unavailable.get(session);
     const [text, expiresIn, current] = [JSON.stringify(session), this.#seconds(session), snapshotOf(id, session)];
     if (expiresIn <= 0) return this.destroy(id);
     const isResave = isUnchanged(this.#snapshotFor(id, session), current) && !this.#saved.has(session);
@@ -119,6 +126,7 @@ export class ExpressSessions {
   }
 
   async touch(/** @type {string} */ id, /** @type {SessionData} */ session) {
+    if (this.#unavailable.has(session)) return;
     const [earlier, expiresIn] = [this.#snapshotFor(id, session), this.#seconds(session)];
     if (expiresIn <= 0) return this.destroy(id);
     if (earlier && hasNewCookie(earlier, snapshotOf(id, session))) {

@@ -9,6 +9,7 @@ import {
   bestEffort,
   confirmed,
   KEEPS_RUNNING,
+  OUTAGE,
   SLOW_BROKER_MS,
   urgent,
   URGENT_DEADLINE_MS,
@@ -25,7 +26,7 @@ const DAY_MS = 86_400_000;
 /** How long a logout is recorded: the default retention, for which a replica may lag. */
 const LOGOUT_SECONDS = 7200;
 const UNDECIDED =
-  "this replica lacks the session, and cannot tell whether another has it: " +
+  "this replica cannot tell whether the session is valid: " +
   "it is cut off from the broker, or a proxy drops the header dayfly-fresh";
 
 /**
@@ -33,8 +34,8 @@ const UNDECIDED =
  * says whether it is valid. Deleting the register cannot end a session, because a concurrent or
  * later save would write it again. The flag can, because only `create` enables it.
  *
- * The writes of a login need the broker's confirm. A fresh read therefore finds every session, and
- * only a fresh read can show that there is none.
+ * By default, logins, changes and logouts need the broker's confirm, and a load must be fresh. It
+ * therefore sees each of them that has succeeded. Only a fresh read can show that there is no session.
  *
  * The methods that take an id must run inside `inOrder`, except for `touch`.
  */
@@ -54,7 +55,9 @@ export class StoredSessions {
    */
   constructor(db, options) {
     checkOptions(options, ["prefix", "ttlMs", "deadlineMs", "outage", "fresh"]);
-    const { prefix = "session/", ttlMs = DAY_MS, deadlineMs, outage = "existing", fresh = "best-effort" } = options;
+    const { prefix = "session/", ttlMs = DAY_MS, deadlineMs, outage = "fail" } = options;
+    // A write that succeeds in an outage is of no use unless its session can be loaded.
+    const { fresh = outage === "fail" ? true : "best-effort" } = options;
     checkFresh(fresh);
     if (!["existing", "accept", "fail"].includes(outage)) {
       throw new TypeError('outage must be "existing", "accept" or "fail"');
@@ -110,12 +113,13 @@ export class StoredSessions {
    */
   async load(/** @type {string} */ id) {
     const handles = TYPES.map((type) => ({ type, key: this.#prefix + id }));
-    for (const fresh of [this.#fresh, /** @type {const} */ ("best-effort")]) {
-      const options = { ...this.#calls.read, fresh, [WITH_DEADLINES]: true };
+    const needsFresh = this.#fresh === true;
+    for (const fresh of /** @type {const} */ ([this.#fresh && "best-effort", "best-effort"])) {
+      const options = { ...this.#calls.read, fresh, [WITH_DEADLINES]: true, [OUTAGE]: needsFresh ? "fail" : undefined };
       /** @type {{values: unknown[], deadlines?: (number | undefined)[], isFresh?: boolean}} */
       const { values, deadlines, isFresh } = await this.#db.read(handles, options);
       const [isValid, text] = values;
-      if (isValid && typeof text === "string") return { text, expiresAt: deadlines?.[1] };
+      if (isValid && typeof text === "string" && (isFresh || !needsFresh)) return { text, expiresAt: deadlines?.[1] };
       if (isValid === false || isFresh) return null;
     }
     throw new DayflyError("not_yet", UNDECIDED, { status: 503 });

@@ -30,6 +30,9 @@ class SeparateFeeds {
     this.#feeds.get(subscription)?.remove();
     this.#feeds.delete(subscription);
   }
+
+  /** One request must not touch the connections of another, so they keep their token. */
+  restart() {}
 }
 
 /**
@@ -76,6 +79,13 @@ class Feeds {
     this.#feeds.delete(subscription);
     // The server may have been upgraded before the next watch.
     if (this.#feeds.size === 0) [this.#shared, this.#canShare] = [[], true];
+  }
+
+  /** Replaces all connections, and drops the values that they have delivered. */
+  restart() {
+    const all = [...this.#feeds.keys()];
+    for (const subscription of all) this.remove(subscription);
+    for (const subscription of all) this.add(subscription.reset());
   }
 
   #separate(/** @type {Subscription} */ subscription) {

@@ -3,10 +3,6 @@
 import { sleep } from "../base/time.js";
 
 /**
- * @typedef {object} Watchable
- * @property {(options: import("../../index.js").WatchOptions) => AsyncIterable<unknown>} watch
- * @property {() => {transport: object, path: string}} _identity
- *
  * @typedef {import("../../react.js").Connection} Connection
  * @typedef {{value?: unknown, error?: Error, connection: Connection}} LiveState
  */
@@ -18,14 +14,14 @@ const REJECTED_PAUSE_MS = 5000;
 
 /** An external store with one subscriber. */
 export class LiveValue {
-  #handle;
+  #origin;
   #state = CONNECTING;
   #notify = () => {};
   /** @type {AbortController | undefined} */
   #stop;
 
-  constructor(/** @type {Watchable} */ handle) {
-    this.#handle = handle;
+  constructor(/** @type {import("./watch.js").WatchOrigin} */ origin) {
+    this.#origin = origin;
   }
 
   state = () => this.#state;
@@ -38,10 +34,17 @@ export class LiveValue {
       this.#update({ connection: page?.hidden ? "paused" : "connecting" });
       if (!page?.hidden) void this.#watch();
     };
+    const forget = () => {
+      this.#state = CONNECTING;
+      follow();
+    };
+    const { tokenObservers } = this.#origin.transport;
     this.#notify = notify;
+    tokenObservers.add(forget);
     page?.addEventListener("visibilitychange", follow);
     follow();
     return () => {
+      tokenObservers.delete(forget);
       page?.removeEventListener("visibilitychange", follow);
       this.#stop?.abort();
     };
@@ -61,8 +64,9 @@ export class LiveValue {
       // A resumed watch would not show that it is connected until the value changes.
       if (hasValue) restart();
     };
+    const options = { signal: stop.signal, deadlineMs: Infinity, onRetry, whileHidden: true };
     try {
-      for await (const value of this.#handle.watch({ signal: stop.signal, deadlineMs: Infinity, onRetry })) {
+      for await (const value of this.#origin.repeat(options)) {
         hasValue = true;
         if (!stop.signal.aborted) this.#update({ value, connection: "live", error: undefined });
       }

@@ -121,6 +121,7 @@ export class SharedFeed {
       const member = members[index];
       if (!this.#members.delete(member)) continue;
       this.#members.add(member);
+      if (status === 403) this.#transport.doubtToken();
       if (status === 200) member.deliver(etag, body);
       else member.fail(new DayflyError(body.error.code, body.error.message, { status }));
     }

@@ -67,6 +67,12 @@ export class Subscription {
     else this.#settle();
   }
 
+  /** Drops the latest value, so that the next connection sends the current one. */
+  reset() {
+    [this.etag, this.#body] = ["", undefined];
+    return this;
+  }
+
   /** Ends the subscription. The consumer receives any pending value, and then the error. */
   fail(/** @type {unknown} */ error) {
     if (this.isClosed) return;

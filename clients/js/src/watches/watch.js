@@ -4,9 +4,16 @@ import { aborted } from "../base/time.js";
 import { CALL_OPTIONS } from "../calls/transport.js";
 import { Subscription } from "./subscription.js";
 
-/** @typedef {import("../calls/transport.js").Transport} Transport */
+/**
+ * @typedef {import("../calls/transport.js").Transport} Transport
+ *
+ * @typedef {object} WatchOrigin Watches with the same transport and path have the same values.
+ * @property {Transport} transport
+ * @property {string} path
+ * @property {(options: import("../calls/policy.js").Options) => AsyncIterable<unknown>} repeat Makes another such watch.
+ */
 
-export const WATCH_OPTIONS = [...CALL_OPTIONS, "silenceMs"];
+export const WATCH_OPTIONS = [...CALL_OPTIONS, "silenceMs", "whileHidden"];
 
 /**
  * Yields `pick(body)` for the current value and each change, failing over between replicas.
@@ -36,7 +43,9 @@ export function watch(transport, path, options, pick) {
   generator.next = next;
   generator.return = (/** @type {void} */ value) => (close(), stop(value));
   generator.throw = (/** @type {unknown} */ error) => (close(), fail(error));
-  return generator;
+  /** @type {WatchOrigin} */
+  const origin = { transport, path, repeat: (others) => watch(transport, path, { ...options, ...others }, pick) };
+  return Object.defineProperty(generator, "_origin", { value: () => origin });
 }
 
 /** The subscription of a watch. A watch without a deadline replaces one that ends with lost writes. */
@@ -45,6 +54,9 @@ class WatchSource {
   #options;
   #subscription;
   #isClosed = false;
+  #isPaused = false;
+  /** @type {(EventTarget & {hidden: boolean}) | undefined} The document, if the watch pauses while that is hidden. */
+  #page;
 
   /**
    * @param {Transport} transport
@@ -55,17 +67,33 @@ class WatchSource {
     this.#transport = transport;
     this.#options = options;
     this.#subscription = new Subscription(path, options, false);
+    if (!options.whileHidden && !transport.isLocal) this.#page = Reflect.get(globalThis, "document");
   }
 
   connect() {
+    if (this.#isClosed) return;
+    this.#isPaused = false;
+    this.#page?.addEventListener("visibilitychange", this.#followPage);
     connect(this.#transport, this.#subscription, this.#options.signal, () => this.close());
   }
+
+  /** All tabs share six connections to a server, so a hidden tab gives up its own once it has a value. */
+  #followPage = () => {
+    const [{ feeds }, subscription] = [this.#transport, this.#subscription];
+    const shouldPause = Boolean(this.#page?.hidden) && subscription.etag !== "";
+    if (subscription.isClosed || shouldPause === this.#isPaused) return;
+    this.#isPaused = shouldPause;
+    if (shouldPause) feeds.remove(subscription);
+    else feeds.add(subscription);
+  };
 
   /** @returns {Promise<any>} */
   async take() {
     while (!this.#isClosed) {
       try {
-        return await this.#subscription.take();
+        const body = await this.#subscription.take();
+        this.#followPage();
+        return body;
       } catch (error) {
         if (error.code !== "session_lost" || this.#options.deadlineMs !== Infinity) throw error;
         this.#renew(error);
@@ -77,13 +105,13 @@ class WatchSource {
     const { path, etag, onRetry } = this.#subscription;
     this.#transport.reportToNextCall(loss);
     onRetry?.(loss);
-    if (this.#isClosed) return;
     this.#subscription = Object.assign(new Subscription(path, this.#options, false), { etag });
     this.connect();
   }
 
   close() {
     this.#isClosed = true;
+    this.#page?.removeEventListener("visibilitychange", this.#followPage);
     this.#subscription.close();
   }
 }
