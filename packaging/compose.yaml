@@ -1,6 +1,7 @@
 # Three nodes at http://127.0.0.1:8081 to 8083, plus RabbitMQ.
-# Start them with: docker compose -f packaging/compose.yaml up
-# Before you publish the ports to other machines, set DAYFLY_TOKEN_KEYS (docs/guides/security.md).
+# Requests need an access token (docs/guides/security.md). Make a key, and start the nodes with:
+#   export DAYFLY_TOKEN_KEYS=$(docker run --rm dayfly:0.4.0 token key)
+#   docker compose -f packaging/compose.yaml up
 
 x-node: &node
   image: dayfly:0.4.0
@@ -8,8 +9,9 @@ x-node: &node
     DAYFLY_BROKER: amqp://dayfly:${RABBITMQ_PASSWORD:-dayfly}@rabbitmq:5672/
     DAYFLY_CLUSTER: compose
     DAYFLY_DATA: /var/lib/dayfly/data
-    # Taken from your environment, if they are set there.
+    # Taken from your environment. A node starts only if one of the first two is set.
     DAYFLY_TOKEN_KEYS:
+    DAYFLY_ALLOW_ANONYMOUS:
     DAYFLY_CLUSTER_KEYS:
   depends_on:
     rabbitmq:

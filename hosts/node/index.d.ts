@@ -36,10 +36,14 @@ export class Dayfly extends Client {
   ): (...parameters: A) => Promise<Awaited<R>>;
   /**
    * Serves the HTTP API until `close`, and returns its URL. `address` is `ADDRESS:PORT`, or a port
-   * on 127.0.0.1. Port 0 picks a free one. Default: the setting `listen`.
+   * on 127.0.0.1. Port 0 picks a free one. Default: the setting `listen`. An address that is not
+   * on loopback requires `tokenKeys`, `tokenJwks` or `allowAnonymous`.
    */
   listen(address?: string | number): Promise<string>;
-  /** The HTTP API as a request listener for node:http or Express. Mount it before body parsers. */
+  /**
+   * The HTTP API as a request listener for node:http or Express. Mount it before body parsers. It
+   * responds with 403 until `tokenKeys`, `tokenJwks` or `allowAnonymous` is set.
+   */
   readonly handler: (request: object, response: object) => void;
   /**
    * Ends the watches, flushes the writes, leaves the cluster and releases all resources. Rejects
@@ -58,7 +62,7 @@ export interface InvocationOptions<A extends unknown[]> {
   waitUntil?: (suspended: Promise<void>, ...parameters: A) => unknown;
 }
 
-/** The client's options `token`, `tokenHeader`, `headers` and `fetch` have no effect. */
+/** The client's options for tokens, `headers` and `fetch` have no effect. */
 export interface EmbeddedOptions extends Options, Optional<Settings> {
   /** Supplies the missing settings and the `AWS_*` variables. Default: `process.env`. */
   env?: Record<string, string | undefined>;
@@ -93,6 +97,8 @@ export interface Settings {
   allowHost: List;
   watches: number;
   tokenKeys: List;
+  /** Opens `handler`, and any address of `listen`, to everyone, unless tokens are required. */
+  allowAnonymous: boolean;
   clusterKeys: List;
   triggerHosts: List;
   tokenJwks: string;

@@ -113,7 +113,7 @@ def programs() -> Iterator[Programs]:
         function = ["--layer=layer", "--handler=function/app.handler", "--python=venv/bin/python"]
         function += [f"--broker={broker}", f"--cluster={cluster}"]
         variables = {"cluster": cluster, "broker": broker, "broker_address": f"127.0.0.1:{urlsplit(broker).port}"}
-        spin = ["--from=spin", f"--compiled={BUILD.parent}/spin/compiled"]
+        spin = ["--from=spin", f"--compiled={BUILD.parent}/spin/compiled", "--variable=allow_anonymous=true"]
         spin += [f"--variable={name}={value}" for name, value in variables.items()]
         yield {
             "native": Database(start(dayfly, "node", "--data=state", "--json", listen), dayfly),

@@ -71,7 +71,7 @@ def run(tmp_path_factory):
     authority.issue_cert("127.0.0.1").configure_cert(tls)
     keys = dayfly("token", "key", "hs256")
     token = dayfly("token", "make", "--may", "read,write,delete,watch,admin", DAYFLY_TOKEN_KEYS=keys)
-    up = [PROGRAM, "up", "--json", "--replicas", "1", "--listen", "127.0.0.1:0", "--token-keys", keys, "--data=:memory:"]
+    up = [PROGRAM, "up", "--json", "--replicas=1", "--listen=127.0.0.1:0", "--token-keys", keys, "--data=:memory:"]
     gateway = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Gateway)
     gateway.socket = tls.wrap_socket(gateway.socket, server_side=True)
     threading.Thread(target=gateway.serve_forever, daemon=True).start()

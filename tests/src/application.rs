@@ -128,7 +128,9 @@ impl SpinApplication {
             SpinRuntime::Real => spin_up_command()?,
         };
         command.args(["--listen", &format!("127.0.0.1:{port}"), "--state-dir"]).arg(state.state()).args(arguments);
-        for (name, value) in variables {
+        // Tests call the public route without a token, unless they set this variable themselves.
+        let open = Some(("allow_anonymous", "true")).filter(|(open, _)| variables.iter().all(|(name, _)| name != open));
+        for (name, value) in variables.iter().chain(&open) {
             command.args(["--variable", &format!("{name}={value}")]);
         }
         let (stdout_path, stderr) = (state.0.join("platform.stdout"), log);
@@ -255,7 +257,8 @@ impl SpinApplication {
         Ok(())
     }
 
-    fn control(&self) -> Result<RawHttpClient> {
+    /// Returns a client of the emulator's control port, which also stands for another component.
+    pub fn control(&self) -> Result<RawHttpClient> {
         RawHttpClient::new(self.control.as_deref().context("only the emulator has a control server")?)
     }
 

@@ -415,7 +415,14 @@ pub fn url_event(request: &TestRequest) -> Value {
         "rawPath": request.path,
         "rawQueryString": request.query,
         "headers": headers,
-        "requestContext": {"stage": "$default", "domainName": "id.lambda-url.eu-north-1.on.aws", "http": http},
+        "requestContext": {
+            "stage": "$default",
+            "apiId": "id",
+            "domainName": "id.lambda-url.eu-north-1.on.aws",
+            // The templates' function URL requires a signature.
+            "authorizer": {"iam": {"userArn": "arn:aws:iam::111122223333:user/test"}},
+            "http": http,
+        },
         "body": STANDARD.encode(&request.body),
         "isBase64Encoded": true,
     })

@@ -38,7 +38,7 @@ impl Rejection {
             Self::Stream => (QUEUE_DECLARE, b"\0\x06stream"),
             Self::Priority => (BASIC_CONSUME, b"x-priority"),
         };
-        method.starts_with(id) && method.windows(argument.len()).any(|part| part == argument)
+        method.starts_with(id) && contains(method, argument)
     }
 
     /// Returns the payload of the `channel.close` that the client receives.
@@ -81,11 +81,17 @@ impl Rejection {
         thread::spawn(move || {
             forward(from_server, to_client, |channel, method| {
                 let was_rejected = || closing.lock().unwrap_or_else(PoisonError::into_inner).remove(&channel);
-                (method.starts_with(CHANNEL_CLOSE) && was_rejected()).then(|| self.reply())
+                // The broker may close the channel for an earlier request instead.
+                let names_missing_queue = || contains(method, b"dayfly.missing");
+                (method.starts_with(CHANNEL_CLOSE) && was_rejected() && names_missing_queue()).then(|| self.reply())
             })
         });
         Ok(())
     }
+}
+
+fn contains(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
 }
 
 /// Copies frames until either side closes. `replace` gets the channel and payload of each method.

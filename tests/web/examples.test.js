@@ -73,6 +73,7 @@ test("Lambda and Spin share a counter", async (t) => {
     `--from=${setting("DAYFLY_SPIN_PACKAGE")}`,
     `--compiled=${ROOT}/target/spin/compiled`,
     ...variables.map((variable) => `--variable=${variable}`),
+    "--variable=allow_anonymous=true",
   ]);
   spin.url = `http://${spin.url}`;
   assert.equal(await run(node, ["shared-counter/counter.js", lambda.url, spin.url]), "Lambda reads 10, Spin reads 10");

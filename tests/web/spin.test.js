@@ -41,7 +41,7 @@ async function packageForSpin() {
 }
 
 function variables(broker) {
-  const all = { broker, broker_address: new URL(broker).host, cluster: clusterName() };
+  const all = { broker, broker_address: new URL(broker).host, cluster: clusterName(), allow_anonymous: true };
   return Object.entries(all).map((variable) => `--variable=${variable.join("=")}`);
 }
 
@@ -83,7 +83,7 @@ for (const [name, platform, options] of [
     test("new instances serve both clients in a broker outage", options, async (t) => {
       const { url, proxy } = await application(t);
       const db = new Dayfly(url, TIMEOUTS);
-      const [sessions, limiter] = [new Sessions(db), db.limiter("api", LIMIT)];
+      const [sessions, limiter] = [new Sessions(db, { outage: "existing" }), db.limiter("api", LIMIT)];
       await db.gcounter("visits").increment(3);
       const id = await sessions.create({ user: "anna" });
       const first = (await db.status()).name;
@@ -99,7 +99,7 @@ for (const [name, platform, options] of [
 
     test("a logout in a broker outage is final at every instance", options, async (t) => {
       const { url, proxy } = await application(t);
-      const users = Array.from({ length: 40 }, () => new Sessions(new Dayfly(url, TIMEOUTS)));
+      const users = Array.from({ length: 40 }, () => new Sessions(new Dayfly(url, TIMEOUTS), { outage: "existing" }));
       const ids = await Promise.all(users.map((sessions) => sessions.create({})));
       proxy.cut();
       const logOut = async (sessions, index) => {

@@ -60,6 +60,10 @@ impl wit::Guest for HostComponent {
         with_started_runtime(|runtime| options::shown(&runtime.settings().values, &name))
     }
 
+    fn closed_reason(caller: wit::Caller) -> Option<String> {
+        with_started_runtime(|runtime| runtime.closed_error(caller).map(|error| error.message))
+    }
+
     fn request(
         id: u32,
         caller: wit::Caller,

@@ -12,6 +12,7 @@
 //! # Ok::<(), dayfly_common::settings::SettingError>(())
 //! ```
 
+pub mod access;
 mod bucket_only;
 pub mod durability;
 mod kind;

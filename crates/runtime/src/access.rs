@@ -11,6 +11,7 @@ use std::time::Duration;
 use dayfly_common::http::HostError;
 use dayfly_common::jwks::{FETCH_TIMEOUT_MS, JWKS_BYTES_MAX, JwksStep, WAIT_MS, check_status, decode_body, load_error};
 use dayfly_common::settings::JwksSource;
+use dayfly_common::settings::access::{closed_error, is_behind_proxy};
 
 use crate::clock::{steady, wall_ms};
 use crate::message::PlainResponse;
@@ -18,9 +19,18 @@ use crate::replica::api::Response;
 use crate::replica::{access, identity};
 use crate::runtime::{HostRuntime, PendingOperation};
 use crate::state::access::JwksOperation;
-use crate::wit::{Command, Fetch, Outcome};
+use crate::wit::{Caller, Command, Fetch, Outcome};
 
 impl HostRuntime {
+    /// Returns the response to `caller` if the API is closed to it.
+    pub fn closed_error(&self, caller: Caller) -> Option<HostError> {
+        match caller {
+            Caller::Trusted | Caller::Internal => None,
+            Caller::Loopback if !is_behind_proxy(&self.settings.values) => None,
+            Caller::Loopback | Caller::Mounted | Caller::Network => closed_error(&self.settings.values),
+        }
+    }
+
     /// Connects to the broker. A key file is read first, so that a bad one fails the start.
     pub(crate) fn connect_after_local_keys(&mut self) {
         if self.access.delays_start { self.refresh_jwks() } else { self.link.connect() }

@@ -15,7 +15,7 @@ use dayfly_driver::{Disclosure, awaits_lease, forget_lease};
 use crate::clock::{now, steady};
 use crate::message::{PlainResponse, pairs};
 use crate::replica::api::Request;
-use crate::routes::is_host_route;
+use crate::routes::{is_host_route, is_probe};
 use crate::runtime::HostRuntime;
 use crate::state::budget::Charge;
 use crate::state::lifecycle::RuntimePhase;
@@ -56,7 +56,8 @@ impl HostRuntime {
             next_delta: None,
             charge: Charge::default(),
         };
-        if let Some(response) = self.route(&open.request) {
+        let closed = self.closed_error(caller).filter(|_| !is_probe(&open.request.path));
+        if let Some(response) = closed.map(Into::into).or_else(|| self.route(&open.request)) {
             return Some(open.with_cors(response).into_wit(id));
         }
         open.charge = match self.requests.budget.admit(&open.request, open.is_watch()) {

@@ -19,6 +19,11 @@ pub fn is_host_route(path: &str) -> bool {
     !path.starts_with("/v1/") || is_wake(path) || path == SAVE_PATH
 }
 
+/// Returns whether `path` is a health check, which anyone may make.
+pub fn is_probe(path: &str) -> bool {
+    matches!(path, "/healthz" | "/readyz")
+}
+
 pub fn is_wake(path: &str) -> bool {
     matches!(path, wake::PATH | LINGER_PATH)
 }

@@ -30,6 +30,13 @@ const ACCEPTED: &str = concat!(
     r#"("rmqMessagesByQueue")"#
 );
 
+/// Returns whether an HTTP event came through an endpoint that has not checked an IAM signature. An
+/// event without an endpoint was sent with the Invoke API, which always checks one.
+pub fn is_anonymous(event: &Value) -> bool {
+    let has = |path: &str| event["requestContext"].pointer(path).is_some_and(|value| !value.is_null());
+    (has("/apiId") || has("/elb")) && !has("/authorizer/iam/userArn") && !has("/identity/userArn")
+}
+
 impl InvocationEvent {
     pub fn read(event: Value) -> Result<Self, String> {
         Self::parse(event).map_err(|reason| format!("{reason}; {ACCEPTED}"))
@@ -63,6 +70,22 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn only_iam_identifies_a_caller() {
+        let arn = "arn:aws:iam::111122223333:user/example";
+        for (context, expected) in [
+            (json!({"accountId": "anonymous", "apiId": "url-id"}), true),
+            (json!({"apiId": "rest", "identity": {"userArn": null}}), true),
+            (json!({"apiId": "http", "authorizer": {"jwt": {"claims": {"sub": "anna"}}}}), true),
+            (json!({"elb": {"targetGroupArn": "arn"}}), true),
+            (json!({"apiId": "url-id", "authorizer": {"iam": {"userArn": arn}}}), false),
+            (json!({"apiId": "rest", "identity": {"userArn": arn}}), false),
+            (json!({"http": {"method": "GET"}}), false),
+        ] {
+            assert_eq!(is_anonymous(&json!({"requestContext": context})), expected, "{context}");
+        }
+    }
 
     #[test]
     fn wake_event_requires_valid_seconds() {

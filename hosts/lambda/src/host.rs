@@ -51,6 +51,8 @@ const EXTENSION_MARGIN_MS: u64 = 100;
 pub struct LambdaHost {
     manager: ReplicaManager,
     gate: Option<Gate>,
+    /// The response to callers that IAM has not identified, unless they are served.
+    closed: Option<HostError>,
     linger: Linger,
     /// Whether the Lambda extension is running, which stops Lambda from freezing the process right
     /// after a response.
@@ -63,7 +65,13 @@ pub struct LambdaHost {
 impl LambdaHost {
     pub fn new(manager: ReplicaManager, gate: Option<Gate>, linger: Linger) -> Self {
         let (lingers, lingers_until_ms) = (AtomicBool::new(false), AtomicU64::new(0));
-        Self { manager, gate, linger, lingers, lingers_until_ms, completed_ids: watch::Sender::new(VecDeque::new()) }
+        let completed_ids = watch::Sender::new(VecDeque::new());
+        Self { manager, gate, closed: None, linger, lingers, lingers_until_ms, completed_ids }
+    }
+
+    /// Sets the response to callers that IAM has not identified.
+    pub fn rejecting_anonymous(self, closed: Option<HostError>) -> Self {
+        Self { closed, ..self }
     }
 
     pub fn manager(&self) -> &ReplicaManager {
@@ -79,9 +87,13 @@ impl LambdaHost {
         let (id, began_ms) = (event.context.request_id, now_ms());
         let deadline_ms = absolute_deadline_ms(event.context.deadline, began_ms).saturating_sub(DEADLINE_MARGIN_MS);
         let is_http_v2 = event.payload["version"] == "2.0";
+        let closed = self.closed.as_ref().filter(|_| crate::event::is_anonymous(&event.payload));
         let outcome = match InvocationEvent::read(event.payload) {
             Ok(InvocationEvent::Http(request)) => {
-                let mut response = self.http(&id, request, deadline_ms).await;
+                let mut response = match closed {
+                    Some(error) => response::error(error),
+                    None => self.http(&id, request, deadline_ms).await,
+                };
                 if is_http_v2 {
                     // `cargo lambda watch` requires the `cookies` field, but REST APIs do not allow
                     // it.

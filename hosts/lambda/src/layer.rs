@@ -109,7 +109,9 @@ pub async fn run(platform: RuntimeApi, files: &LayerFiles) -> Result<(), String>
 async fn serve(files: &LayerFiles, shutdown: watch::Receiver<bool>) -> Result<LayerBackend, InitError> {
     let bad = |reason: String| InitError { kind: "Dayfly.Environment", reason };
     let (manager, gate, linger) = prepare(Some(files))?;
-    let address = environment::values(variable).map_err(|error| bad(error.into()))?.address(&table::LISTEN);
+    let values = environment::values(variable).map_err(|error| bad(error.into()))?;
+    let address = values.address(&table::LISTEN);
+    dayfly_common::settings::access::check_listener(&values, address).map_err(|error| bad(error.into()))?;
     if address.port() == 0 {
         return Err(bad("DAYFLY_LISTEN cannot have port 0, because the handler must know the port".to_owned()));
     }

@@ -92,7 +92,10 @@ async fn run(address: &str, began: Instant) -> Result<(), String> {
         return layer::run(platform, &files).await;
     }
     let host = match prepare(None) {
-        Ok((manager, gate, linger)) => Arc::new(LambdaHost::new(manager, gate, linger)),
+        Ok((manager, gate, linger)) => {
+            let closed = dayfly_common::settings::access::closed_error(&environment::values(variable)?);
+            Arc::new(LambdaHost::new(manager, gate, linger).rejecting_anonymous(closed))
+        }
         Err(InitError { kind, reason }) => {
             if let Err(error) = platform.report_init_error(kind, &reason).await {
                 error!("{error}");
@@ -177,9 +180,6 @@ fn prepare(layer: Option<&LayerFiles>) -> Result<(ReplicaManager, Option<Gate>, 
         instance.allow_calls(hosts).map_err(|error| bad(format!("DAYFLY_TRIGGER_HOSTS: {error}")))?;
     }
     let gate = Gate::with_provider(&runtime, environment.provider.clone(), jwks::LOADER).map_err(bad)?;
-    if gate.is_none() && layer.is_none() {
-        warn!("without DAYFLY_TOKEN_KEYS, anyone who can invoke this function can read, change and delete everything");
-    }
     let linger = environment.linger;
     let manager = ReplicaManager::new(runtime, environment).map_err(|error| bad(format!("DAYFLY_BROKER: {error}")))?;
     Ok((manager, gate, linger))

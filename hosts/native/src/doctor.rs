@@ -132,9 +132,8 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     for (setting, name) in [(&table::TOKEN_KEYS, "token-keys"), (&table::CLUSTER_KEYS, "cluster-keys")] {
         checks.extend(values.is_given(setting).then(|| ok(format!("{name} is valid"))));
     }
-    checks.extend(
-        replica::unauthenticated_warning(&values).map(|what| warn(what, "create a key with `dayfly token key`")),
-    );
+    let closed = dayfly_common::settings::access::check_listener(&values, values.address(&table::LISTEN)).err();
+    checks.extend(closed.map(|error| fail(error.0, "change the settings")));
     checks.extend(ProviderSettings::new(&values)?.as_ref().map(check_jwks));
     let healthy = checks.iter().all(|check| check.status != CheckStatus::Fail);
     print(&checks, healthy, args.json)?;

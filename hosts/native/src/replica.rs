@@ -10,7 +10,7 @@ use anyhow::Context;
 use dayfly_cli::Failure;
 use dayfly_common::http::origin::OriginPolicy;
 use dayfly_common::settings::{
-    BucketOnlySettings, Durability, ReplicaSettings, StoreSettings, bucket_url, durability, queue_type,
+    BucketOnlySettings, Durability, ReplicaSettings, StoreSettings, access, bucket_url, durability, queue_type,
 };
 use dayfly_engine::bucket::Bucket;
 use dayfly_engine::contract::Config;
@@ -24,8 +24,8 @@ use tokio::runtime::Handle;
 use crate::COMPONENT;
 use crate::settings::table::{
     ALLOW_HOST, ALLOW_ORIGIN, AWAKE_SECONDS, BROKER, BURST_MS, CA_FILE, CLUSTER, CLUSTER_KEYS, DATA, HOLD_FOLDING,
-    IDEMPOTENCY_MIB, IDEMPOTENCY_SECONDS, INBOX_MIB, LISTEN, SAVE_SECONDS, STORE_MIB, STRICT_CONFIRM, TOKEN_JWKS,
-    TOKEN_KEYS, TRIGGER_HOSTS,
+    IDEMPOTENCY_MIB, IDEMPOTENCY_SECONDS, INBOX_MIB, LISTEN, SAVE_SECONDS, STORE_MIB, STRICT_CONFIRM, TOKEN_KEYS,
+    TRIGGER_HOSTS,
 };
 use crate::settings::{SettingError, SettingValues};
 
@@ -57,15 +57,6 @@ pub fn runtime(values: &SettingValues, limits: Limits) -> anyhow::Result<Runtime
     let runtime = Runtime::with_compile_notice(COMPONENT, limits, || crate::logging::notice(values, COMPILING));
     let runtime = runtime.context("cannot load the replica component")?.with_key_limits(key_limits(values));
     runtime.with_strict_confirm(values.switch(&STRICT_CONFIRM)).with_keys(keys).map_err(anyhow::Error::msg)
-}
-
-/// Returns a warning if the server listens on a non-loopback address without requiring access
-/// tokens.
-pub fn unauthenticated_warning(values: &SettingValues) -> Option<String> {
-    let address = values.address(&LISTEN);
-    let is_open = !address.ip().is_loopback() && !values.is_given(&TOKEN_KEYS) && !values.is_given(&TOKEN_JWKS);
-    is_open
-        .then(|| format!("without --token-keys, anyone who can reach {address} can read, change and delete all data"))
 }
 
 /// Builds the options for an always-awake replica, without a name, region, zone or checkpoint store.
@@ -107,9 +98,7 @@ pub fn bucket(values: &SettingValues) -> anyhow::Result<Option<Arc<dyn Objects>>
 /// Binds the HTTP listener, and returns it together with its URL.
 pub async fn listen(values: &SettingValues) -> anyhow::Result<(TcpListener, String)> {
     let address = values.address(&LISTEN);
-    if let Some(warning) = unauthenticated_warning(values) {
-        tracing::warn!("{warning}");
-    }
+    access::check_listener(values, address)?;
     let listener = TcpListener::bind(address).await;
     let listener =
         listener.with_context(|| format!("cannot listen on {address} (use --listen to choose another address)"))?;

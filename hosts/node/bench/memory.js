@@ -58,7 +58,10 @@ const KINDS = {
 
 async function measure(/** @type {string} */ kind, /** @type {number} */ count) {
   const { key, commands, writes } = KINDS[kind];
-  const [db, { redis, stop }] = [await connect({ env: {}, data: ":memory:", storeMib: 1024, logLevel: "error" }), await startRedis()];
+  const [db, { redis, stop }] = [
+    await connect({ env: {}, data: ":memory:", storeMib: 1024, logLevel: "error" }),
+    await startRedis(),
+  ];
   const fill = async (/** @type {number} */ from, /** @type {number} */ to) => {
     for (let at = from; at < to; at += BATCH) {
       const keys = Array.from({ length: BATCH }, (_, n) => key(at + n));

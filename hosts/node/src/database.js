@@ -56,7 +56,7 @@ export class Dayfly extends Client {
     this.#host = host;
     this.#local = local;
     this.#hasScheduling = scheduling !== undefined;
-    this.handler = createHandler(host);
+    this.handler = createHandler(host, "mounted");
     /** @type {Promise<DayflyError | undefined>} */
     this.closed = nextEvent(host, "stopped").then(() => (host.failure ? local.closedError() : undefined));
     this.#started = Promise.race([nextEvent(host, "started"), this.closed]);
@@ -98,7 +98,7 @@ export class Dayfly extends Client {
 
   async listen(/** @type {string | number | undefined} */ address = undefined) {
     this.#checkOpen();
-    return listen(this.#host, this.handler, address ?? this.#host.setting("listen") ?? 8080);
+    return listen(this.#host, address ?? this.#host.setting("listen") ?? 8080);
   }
 
   async close(/** @type {{timeoutMs?: number}} */ options = {}) {

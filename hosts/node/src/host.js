@@ -118,6 +118,11 @@ export class Host extends EventEmitter {
     return this.#guard((runtime) => runtime.setting(name));
   }
 
+  /** @returns {string | undefined} Why the API is closed to this kind of caller, if it is. */
+  closedReason(/** @type {string} */ caller) {
+    return this.#guard((runtime) => runtime.closedReason(caller));
+  }
+
   /** Calls the component, unless it has stopped, and schedules the commands that result. */
   call(/** @type {(runtime: Runtime) => unknown} */ action) {
     this.#guard(action);

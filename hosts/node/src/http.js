@@ -26,8 +26,13 @@ const CLOSE_GRACE_MS = 1000;
 /** How long a client may keep sending a request that was rejected as unreadable. */
 const DISCARD_MS = 10_000;
 
-/** @returns {(request: IncomingMessage, response: ServerResponse) => void} */
-export function createHandler(/** @type {Host} */ host) {
+/**
+ * @param {Host} host
+ * @param {"loopback" | "mounted"} localCaller Who connects over loopback. On a port that the application has
+ *   opened, that may be a proxy.
+ * @returns {(request: IncomingMessage, response: ServerResponse) => void}
+ */
+export function createHandler(host, localCaller) {
   let bufferedBytes = 0;
   return function handle(request, response) {
     // A pipelined request waits for its turn. Until then, Node would not report a disconnect.
@@ -46,8 +51,10 @@ export function createHandler(/** @type {Host} */ host) {
       bufferedBytes -= length;
       return chunks.splice(0);
     };
+    // DNS rebinding also reaches a server on a wildcard address, so the connection's address counts.
+    const caller = isLoopback(request.socket.localAddress ?? "") ? localCaller : "network";
     const onEnd = () =>
-      forward(host, request, Buffer.concat(release(), Math.min(length, BODY_BYTES_MAX + 1)), response);
+      forward(host, caller, request, Buffer.concat(release(), Math.min(length, BODY_BYTES_MAX + 1)), response);
     const onData = (/** @type {Buffer} */ chunk) => {
       chunks.push(chunk);
       length += chunk.length;
@@ -64,14 +71,14 @@ export function createHandler(/** @type {Host} */ host) {
 /**
  * Serves until the replica stops, and returns the URL.
  * @param {Host} host
- * @param {ReturnType<typeof createHandler>} handler
  * @param {string | number} address
  */
-export async function listen(host, handler, address) {
+export async function listen(host, address) {
   const [, ipv6, name, port] = /^(?:\[(.+)\]:|([^:]+):)?(\d+)$/.exec(String(address)) ?? [];
   if (!(Number(port) < 2 ** 16)) throw new TypeError(`cannot listen on ${address}: expected PORT or ADDRESS:PORT`);
   const { createServer } = loadHttp();
-  const server = createServer(SERVER_OPTIONS, handler).listen(Number(port), ipv6 ?? name ?? "127.0.0.1");
+  const server = createServer(SERVER_OPTIONS, createHandler(host, "loopback"));
+  server.listen(Number(port), ipv6 ?? name ?? "127.0.0.1");
   await once(server.on("clientError", rejectUnreadable), "listening");
   server.on("error", (error) => host.log("error", `cannot accept a connection: ${error.message}`));
   const bound = /** @type {import("node:net").AddressInfo} */ (server.address());
@@ -80,11 +87,10 @@ export async function listen(host, handler, address) {
     server.close();
     setTimeout(() => server.closeAllConnections(), CLOSE_GRACE_MS).unref();
   };
-  if (host.isStopped) close();
+  const closed = host.closedReason(isLoopback(bound.address) ? "loopback" : "network");
+  if (host.isStopped || closed) close();
   else host.once("stopped", close);
-  if (!isLoopback(bound.address) && !host.setting("token-keys") && !host.setting("token-jwks")) {
-    host.log("warn", `anyone who can reach ${url} can read and write everything; set tokenKeys to require tokens`);
-  }
+  if (closed) throw new TypeError(`cannot listen on ${address}: ${closed}`);
   return url;
 }
 
@@ -107,14 +113,13 @@ function serveConsole(
 
 /**
  * @param {Host} host
+ * @param {string} caller
  * @param {IncomingMessage} request
  * @param {Buffer} body
  * @param {ServerResponse} response
  */
-function forward(host, { method = "GET", url: target = "/", rawHeaders, socket }, body, response) {
+function forward(host, caller, { method = "GET", url: target = "/", rawHeaders }, body, response) {
   const headers = rawHeaders.map((text, at) => (at % 2 ? `${text}\n` : `${text.toLowerCase()}: `)).join("");
-  // DNS rebinding also reaches a server on a wildcard address, so the connection's address counts.
-  const caller = isLoopback(socket.localAddress ?? "") ? "loopback" : "network";
   const id = host.request(
     { caller, method, target, headers, body },
     {

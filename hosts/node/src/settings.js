@@ -15,7 +15,7 @@ const CLIENT_OPTIONS = [
   "fresh",
 ];
 /** Accepted so that the options of a remote client can be reused. They have no effect. */
-const NETWORK_OPTIONS = ["token", "tokenHeader", "headers", "fetch"];
+const NETWORK_OPTIONS = ["token", "fetchToken", "tokenHeader", "headers", "fetch"];
 
 /** @param {import("../index.js").EmbeddedOptions} options */
 export function splitOptions(options, defaultEnv = process.env) {

@@ -62,10 +62,10 @@ describe("sessions", { concurrency: true }, () => {
     assert.ok(puts / 200 < 3);
   });
 
-  test("in an outage, a login fails, and a change succeeds unless `outage` is fail", async (t) => {
+  test("in an outage, a login fails, and a change succeeds only if `outage` says so", async (t) => {
     const bucket = await MemoryBucket.start(t);
     const db = await bucket.server("a");
-    const [accepting, failing] = [sessions(db), sessions(db, { outage: "fail" })];
+    const [accepting, failing] = [sessions(db, { outage: "existing" }), sessions(db)];
     await accepting.set("id", { ...SESSION });
     bucket.intercept = never;
     const change = async (store, cart) => store.set("id", Object.assign(await store.get("id"), { cart }));

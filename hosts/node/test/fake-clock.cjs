@@ -26,7 +26,7 @@ async function main() {
 
   const [code, store] = [db.lwwregister("code"), sessionStore(session, db, { waitMs: 30 })];
   for (const ms of [MINUTE_MS, 3 * HOUR_MS, (data ? 1 : 400) * DAY_MS]) {
-    const limiter = db.limiter("logins", { limit: 1, windowMs: ms });
+    const limiter = db.limiter(`logins-${ms}`, { limit: 1, windowMs: ms });
     await code.set(ms, { expiresIn: ms / 1000 });
     await store.set(`id-${ms}`, { cookie: { originalMaxAge: ms } });
     assert.equal((await limiter.hit("anna")).allowed, true);

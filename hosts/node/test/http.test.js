@@ -37,8 +37,17 @@ test("with token keys, HTTP requests need a token and local calls do not", async
   await assert.rejects(client.gcounter("b/n").get(), { code: "forbidden" });
 });
 
-test("the handler serves remote watches from an Express application", async (t) => {
+test("without access control, the handler is closed and only loopback is listened on", async (t) => {
   const db = await open(t);
+  const client = new Client(`${await serve(t, express().use("/db", db.handler))}/db`);
+  await assert.rejects(client.gcounter("n").increment(), { code: "forbidden", message: /makeKey/ });
+  await assert.rejects(db.listen("0.0.0.0:0"), /makeKey/);
+  await assert.rejects((await open(t, { allowHost: "db.example" })).listen(0), /makeKey/);
+  assert.equal(await new Client(await db.listen(0)).gcounter("n").get(), 0);
+});
+
+test("the handler serves remote watches from an Express application", async (t) => {
+  const db = await open(t, { allowAnonymous: true });
   const url = await serve(t, express().use("/db", db.handler).use("/late", express.json(), db.handler));
   const client = new Client(`${url}/db`);
   const watches = [client.gcounter("n").watch(), client.gcounter("n").watch()];

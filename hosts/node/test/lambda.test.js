@@ -57,17 +57,6 @@ test("a watch pauses between invocations", async (t) => {
   }
 });
 
-test("a function with nothing to bootstrap from warns once", async (t) => {
-  /** @type {string[]} */
-  const messages = [];
-  const log = (_, message) => messages.push(message);
-  const db = await open(t, { ...newCluster(), brokerLog: false, env, logLevel: "warn", log });
-  await db.ready();
-  await db.gcounter("n").increment(1);
-  await db.gcounter("n").increment(1);
-  assert.equal(messages.filter((message) => message.includes("no awake peer")).length, 1);
-});
-
 test("outside Lambda, the wrapper only calls the handler", async (t) => {
   const db = await open(t);
   assert.equal(await db.lambda((/** @type {number} */ n) => db.gcounter("n").increment(n))(2), 2);

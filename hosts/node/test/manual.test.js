@@ -1,12 +1,22 @@
 // Follows the pages of the manual that build something on Node.
 
 import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
 import { mkdirSync, symlinkSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { Dayfly } from "dayfly-embedded";
 import Redis from "ioredis";
 import { Dayfly as Client } from "../../../clients/js/src/index.js";
-import { clusterName, eventually, freePort, setting, start, TOKEN_KEYS, up } from "../../../clients/js/test/servers.js";
+import {
+  clusterName,
+  eventually,
+  freePort,
+  reservePort,
+  setting,
+  start,
+  TOKEN_KEYS,
+  up,
+} from "../../../clients/js/test/servers.js";
 import { scratchDirectory } from "./databases.js";
 import { blocks, linkPackages } from "./pages.js";
 import { ROOT, runIn } from "./tarball.js";
@@ -23,17 +33,26 @@ function save(name, page) {
   return name;
 }
 
+/** The site's console is a hundred ports further. */
+function portWithConsole() {
+  return eventually(async () => {
+    const port = await freePort();
+    await reservePort(port + 100);
+    return port;
+  });
+}
+
 test("Getting started", async (t) => {
   const app = save("app.mjs", "getting-started.md");
-  const [first, second] = [await freePort(), await freePort()];
+  const [first, second] = [await portWithConsole(), await portWithConsole()];
   const run = (port, env = {}) => start(t, process.execPath, [app, port], { cwd, env, ready: /(http:\S+)/ });
   let site = await run(first);
   const login = await fetch(`${site.url}login/anna`, { redirect: "manual" });
   const headers = { cookie: login.headers.get("set-cookie").split(";")[0] };
   const visit = async ({ url }) => (await fetch(url, { headers })).json();
   assert.deepEqual(await visit(site), { visits: 1, user: "anna", isSale: false });
-  assert.match(await (await fetch(`${site.url}db/`)).text(), /<title>Dayfly/);
-  await new Client(`${site.url}db`).lwwregister("flags/sale").set(true);
+  assert.match(await (await fetch(`http://127.0.0.1:${first + 100}/`)).text(), /<title>Dayfly/);
+  await new Client(`http://127.0.0.1:${first + 100}`).lwwregister("flags/sale").set(true);
   assert.deepEqual(await site.end("SIGINT"), [0, null]);
 
   const env = { DAYFLY_BROKER: setting("DAYFLY_TEST_BROKER") };
@@ -63,6 +82,10 @@ test("Live pages in a browser limits each user to their own keys", async (t) => 
   assert.equal(await db.lwwregister("flags/sale").get(), null);
   await assert.rejects(db.gcounter("users/anna/likes").get(), { code: "forbidden" });
   await assert.rejects(db.lwwregister("flags/sale").set(true), { code: "forbidden" });
+  const fill = async () => {
+    for (let count = 0; count < 20; count++) await db.lwwregister(`users/ann/${count}`).set("x".repeat(60_000));
+  };
+  await assert.rejects(fill, { code: "quota_exceeded", outcome: "refused" });
 });
 
 test("Moving data copies Redis, also twice", async (t) => {
@@ -71,11 +94,27 @@ test("Moving data copies Redis, also twice", async (t) => {
   const redis = new Redis(port);
   await redis.mset({ name: "é", "count:up": "9007199254740993", "count:down": -2, "count:none": 0 });
   await redis.multi().hset("user", { a: "1", b: "x" }).sadd("tags", "red").expire("tags", 500).lpush("list", 1).exec();
+  const binary = Buffer.of(0x80);
+  await redis.mset({ bits: binary, "count:float": "1.5", marked: "\ufeffa" });
+  await redis.multi().hset("fields", binary, "a").hset("values", "a", binary).sadd("members", "a", binary).exec();
+  await redis
+    .multi()
+    .set(binary, "a")
+    .hset("large", { a: "1", b: "x".repeat(70_000) })
+    .exec();
   redis.disconnect();
-  const command = [`REDIS_URL=127.0.0.1:${port}`, `DAYFLY_URL=${url}`, process.execPath];
-  for (let run = 0; run < 2; run++) runIn(cwd, "env", ...command, save("move.mjs", "guides/moving-data.md"));
+  const env = { REDIS_URL: `127.0.0.1:${port}`, DAYFLY_URL: url };
+  for (let run = 0; run < 2; run++) {
+    const { status, stderr } = spawnSync(process.execPath, [save("move.mjs", "guides/moving-data.md")], { cwd, env });
+    const named = Array.from(String(stderr).matchAll(/^not copied: "(.*?)"/gm), ([, key]) => key).sort();
+    const expected = ["bits", "count:float", "fields", "large", "list", "members", "values", "\ufffd"];
+    assert.deepEqual([status, named], [1, expected]);
+  }
 
   const db = new Client(url);
+  // A counter that is missing reads as 0.
+  assert.deepEqual([await db.count(), await db.pncounter("count:none").get()], [6, 0]);
+  assert.equal(await db.lwwregister("marked").get(), "\ufeffa");
   await eventually(async () => assert.equal(await db.lwwregister("name").get(), "é"));
   assert.equal(await db.pncounter("count:up").get(), 9007199254740993n);
   assert.equal(await db.pncounter("count:down").get(), -2);

@@ -42,7 +42,7 @@ test("concurrent writes share a frame, and a cancelled one is not applied", () =
 });
 
 test("a poll returns a bounded amount of responses and events", () => {
-  const host = new VirtualHost();
+  const host = new VirtualHost({ "allow-anonymous": "true" });
   const set = "/v1/data/gset/large";
   const add = (n) => ({ body: { add: [String(n).padEnd(50_000)] } });
   for (let n = 0; n < 10; n++) host.send(set, add(n));
@@ -254,8 +254,21 @@ test("an unreadable key file stops the start", () => {
   assert.match(host.take("stopped")[0], /token-jwks: no such file/);
 });
 
+test("without access control, only private callers are served", () => {
+  const statuses = (settings, target = COUNTER) => {
+    const host = new VirtualHost(settings);
+    host.send(COUNTER, INCREMENT);
+    const callers = ["trusted", "internal", "loopback", "mounted", "network"];
+    return callers.map((caller) => host.send(target, { caller }).status);
+  };
+  assert.deepEqual(statuses({}), [200, 200, 200, 403, 403]);
+  assert.deepEqual(statuses({}, "/readyz"), [200, 200, 200, 200, 200]);
+  assert.deepEqual(statuses({ "allow-host": "db.example" }), [200, 200, 403, 403, 403]);
+  assert.deepEqual(statuses({ "allow-anonymous": "true" }), [200, 200, 200, 200, 200]);
+});
+
 test("origins and host names are checked according to the caller", () => {
-  const host = new VirtualHost({ "allow-origin": "https://shop.example" });
+  const host = new VirtualHost({ "allow-origin": "https://shop.example", "allow-anonymous": "true" });
   host.send(COUNTER, INCREMENT);
   const statuses = (/** @type {string} */ headers) =>
     ["trusted", "loopback", "network"].map((caller) => host.send(COUNTER, { caller, headers }).status);

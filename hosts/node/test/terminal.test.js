@@ -13,10 +13,10 @@ const path = (/** @type {string} */ relative) => fileURLToPath(new URL(relative,
 const COMMANDS = {
   "dayfly-embedded": () => [process.execPath, path("../bin/serve.js")],
   "dayfly up": () => [setting("DAYFLY"), "up", "--replicas", "1", "--log-level", "info"],
-  "dayfly node": ({ broker, cluster } = newCluster()) => [
-    ...[setting("DAYFLY"), "node", "--broker", broker, "--cluster", cluster],
-    ...["--broker-log=false"],
-  ],
+  "dayfly node": () => {
+    const { broker, cluster } = newCluster();
+    return [setting("DAYFLY"), "node", "--broker", broker, "--cluster", cluster, "--broker-log=false"];
+  },
 };
 
 /** Starts a server on a terminal of its own. Only a graceful shutdown saves its writes. */

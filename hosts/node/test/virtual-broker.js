@@ -67,6 +67,8 @@ class Connection {
   #published = new Map();
   #delivered = new Map();
   #unacknowledged = [];
+  /** The channels that the broker has closed. It ignores their methods until they are opened again. */
+  #closed = new Set();
 
   constructor(broker, report, exclusiveQueue) {
     this.#broker = broker;
@@ -143,6 +145,8 @@ class Connection {
   }
 
   #call(channel, { tag, val }) {
+    if (tag === "open") this.#closed.delete(channel);
+    if (this.#closed.has(channel)) return;
     const { queues } = this.#broker;
     const reply = (queue) =>
       this.#emitOn(channel, "replied", [queue?.messages.length ?? 0, queue?.consumers.length ?? 0]);
@@ -156,9 +160,9 @@ class Connection {
       case "declare-queue":
         return this.#declare(channel, val, reply);
       case "check-queue":
-        return queues.has(val)
-          ? reply(queues.get(val))
-          : this.#emitOn(channel, "rejected", [404, "NOT_FOUND - no queue"]);
+        if (queues.has(val)) return reply(queues.get(val));
+        this.#closed.add(channel);
+        return this.#emitOn(channel, "rejected", [404, `NOT_FOUND - no queue '${val}' in vhost '/'`]);
       case "bind-queue":
         queues.get(val[0]).exchange = val[1];
         return reply();

@@ -80,7 +80,12 @@ export class VirtualProcess {
   constructor(cluster, settings, store, isOnDemand) {
     this.#cluster = cluster;
     this.isOnDemand = isOnDemand;
-    this.host = new VirtualHost({ broker: "amqp://broker.test/", ...settings }, store, {}, this);
+    this.host = new VirtualHost(
+      { broker: "amqp://broker.test/", "allow-anonymous": "true", ...settings },
+      store,
+      {},
+      this,
+    );
     this.#pollAfter(0);
   }
 

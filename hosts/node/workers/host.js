@@ -7,7 +7,7 @@ import { readUpTo } from "./bodies.js";
 import { startRuntime } from "./component.js";
 import { finalReply, quotaOf } from "./failures.js";
 import { addTenant, makeRoom } from "./isolate-memory.js";
-import { closedReply, errorReply, retryableReply } from "./messages.js";
+import { errorReply, retryableReply } from "./messages.js";
 import { Outflow, OutgoingStream } from "./outflow.js";
 import { realNow, sleep, startTimer } from "./real-time.js";
 import { LOG_ORIGIN } from "./settings.js";
@@ -51,7 +51,6 @@ export class Host {
   /** @type {Map<number, {deadline: number, isForLog: boolean}>} One whose request has ended never settles. */
   #fetches = new Map();
   #lastId = 0;
-  #isPublic = false;
 
   constructor(/** @type {HostOptions} */ options) {
     this.#options = options;
@@ -62,9 +61,6 @@ export class Host {
       const { runtime, memoryBytes } = startRuntime({ ...settings.variables, ...overrides }, role);
       [this.#runtime, this.#measureMemory, this.memoryBytes] = [runtime, memoryBytes, memoryBytes()];
       addTenant(this);
-      const { setting } = runtime;
-      // The runtime decides whether a value, such as an empty list, counts as given.
-      this.#isPublic = settings.allowsAnonymous || Boolean(setting("token-keys") || setting("token-jwks"));
     } catch (/** @type {any} */ error) {
       this.#stop(error.message);
     }
@@ -104,7 +100,6 @@ export class Host {
    * @returns {Reply | undefined}
    */
   request({ caller, method, target, headers, body }, respond) {
-    if (caller !== "trusted" && !this.#isPublic && !this.failure) return closedReply();
     const id = (this.#lastId = (this.#lastId + 1) % 2 ** 32);
     const reply = this.call((runtime) => runtime.request(id, caller, method, target, headers + RESPONSE_LIMIT, body));
     if (this.failure) {

@@ -50,7 +50,8 @@ export function errorReply(/** @type {number} */ status, /** @type {string} */ c
 }
 
 export function closedReply() {
-  return errorReply(403, "forbidden", "the HTTP API is closed until DAYFLY_TOKEN_KEYS or DAYFLY_TOKEN_JWKS is set");
+  const advice = "make a key with `dayfly token key` or makeKey() of the JavaScript module `tokens`";
+  return errorReply(403, "forbidden", `the HTTP API is closed until DAYFLY_TOKEN_KEYS is set: ${advice}`);
 }
 
 /** Returns an error whose `retry-after` shows that nothing was applied. */

@@ -25,14 +25,14 @@ export class WorkerSettings {
 
   constructor(/** @type {object} */ env) {
     this.#given = textVariables(env);
-    const { DAYFLY_ALLOW_ANONYMOUS: anonymous, DAYFLY_S3_SECRET: s3Secret, ...rest } = this.#given;
+    const { DAYFLY_S3_SECRET: s3Secret, ...rest } = this.#given;
     /** The variables that the runtime reads. */
     this.variables = textVariables({ ...DEFAULTS, ...rest, ...FIXED });
     this.cluster = this.variables.DAYFLY_CLUSTER;
     /** @type {string | undefined} */
     this.s3Secret = s3Secret;
-    this.allowsAnonymous = anonymous === "true";
-    this.isPublic = this.allowsAnonymous || Boolean(rest.DAYFLY_TOKEN_KEYS || rest.DAYFLY_TOKEN_JWKS);
+    /** If false, the API is closed, and a request need not start a replica to find that out. */
+    this.isPublic = rest.DAYFLY_ALLOW_ANONYMOUS === "true" || Boolean(rest.DAYFLY_TOKEN_KEYS || rest.DAYFLY_TOKEN_JWKS);
     this.#boundSecret = Object.entries(env).find(([name, value]) => SECRET_NAME.test(name) && isBinding(value))?.[0];
   }
 

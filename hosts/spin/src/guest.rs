@@ -24,6 +24,7 @@ use std::rc::Rc;
 
 use dayfly_common::http::HostError;
 use dayfly_runtime::replica::api;
+use dayfly_runtime::wit::Caller;
 use futures_util::StreamExt;
 use spin_sdk::http::body::IncomingBodyExt;
 use spin_sdk::http::{Error, HeaderMap, Request, Uri};
@@ -35,6 +36,8 @@ use self::instance::{PendingResponse, SpinInstance};
 
 /// Maximum number of body bytes that are buffered: one more than the component accepts.
 const BODY_BYTES_MAX: usize = (2 << 20) + 1;
+/// The client address that Spin reports for a request from another component of the application.
+const COMPONENT_ADDRESS: &str = "0.0.0.0:0";
 
 #[http_service]
 async fn handle(request: Request) -> Result<Response, Error> {
@@ -54,8 +57,10 @@ async fn respond(request: Request) -> Result<Response, ErrorCode> {
     if own_path(request.uri(), request.headers()) == health::PATH {
         return health::respond(&instance, request.method()).await;
     }
+    let is_internal = spin_header(request.headers(), "spin-client-addr") == Some(COMPONENT_ADDRESS);
+    let caller = if is_internal { Caller::Internal } else { Caller::Network };
     let Some(request) = read(request).await else { return response::error(HostError::truncated_body()) };
-    let pending = PendingResponse::submit(Rc::clone(&instance), request);
+    let pending = PendingResponse::submit(Rc::clone(&instance), caller, request);
     if instance.claim_event_loop() {
         spawn(event_loop::run(instance));
     }
@@ -71,9 +76,13 @@ fn own_path<'r>(uri: &'r Uri, headers: &'r HeaderMap) -> &'r str {
     if uri.path().starts_with("/v1/") {
         return uri.path();
     }
-    // Spin appends its header to any that the client has sent.
-    let below_route = headers.get_all("spin-path-info").iter().next_back().and_then(|value| value.to_str().ok());
+    let below_route = spin_header(headers, "spin-path-info");
     below_route.filter(|path| !path.is_empty() && uri.path().ends_with(path)).unwrap_or(uri.path())
+}
+
+/// Spin appends its headers to any that the client has sent, so only the last value counts.
+fn spin_header<'r>(headers: &'r HeaderMap, name: &str) -> Option<&'r str> {
+    headers.get_all(name).iter().next_back()?.to_str().ok()
 }
 
 /// Reads a whole request. Returns `None` if the client stopped sending its body.

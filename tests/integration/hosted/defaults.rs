@@ -206,15 +206,19 @@ fn bootstrapping_replica_waits_and_then_rejects_requests() -> Result<()> {
         ensure!(peer.client()?.request(&request("POST", COUNTER, &json!({"increment": 1})))?.status == 200);
         // The broker still lists the frozen peer, so new replicas wait for it.
         peer.freeze()?;
-        let hasty = start("100")?;
+        // A function stays awake until it gives up on its peer, so each request gets a new replica.
+        let hastily = |request: &TestRequest| {
+            let hasty = start("100")?;
+            let response = hasty.request(request)?;
+            hasty.kill().map(|()| response)
+        };
         for method in ["GET", "DELETE"] {
-            let response = hasty.request(&request(method, COUNTER, &Value::Null))?;
+            let response = hastily(&request(method, COUNTER, &Value::Null))?;
             ensure!(response.status == 503 && response.code()? == "not_yet", "{response:?}");
         }
         let headers = vec![("prefer".to_owned(), "incomplete=accept".to_owned())];
-        let partial = hasty.request(&TestRequest { headers, ..request("GET", COUNTER, &Value::Null) })?;
+        let partial = hastily(&TestRequest { headers, ..request("GET", COUNTER, &Value::Null) })?;
         ensure!(partial.status == 404 && partial.header("dayfly-complete") == Some("false"), "{partial:?}");
-        hasty.kill()?;
 
         let patient = start("60000")?;
         thread::scope(|scope| {

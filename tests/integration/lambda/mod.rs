@@ -445,3 +445,17 @@ fn graceful_shutdown_leaves_cluster_and_deletes_inbox() -> Result<()> {
     ensure!(matches!(state()?.as_str(), None | Some("gone")), "{}", state()?);
     other.kill()
 }
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
+fn public_url_is_closed_unless_anonymous_callers_are_allowed() -> Result<()> {
+    let mut event =
+        url_event(&TestRequest { method: "GET".into(), path: "/v1/export".into(), ..TestRequest::default() });
+    event["requestContext"]["authorizer"] = Value::Null;
+    for (variables, status) in [(&[][..], 403), (&[("DAYFLY_ALLOW_ANONYMOUS", "true")], 200)] {
+        let function = SimulatedFunction::start(&fresh_cluster("lambda"), variables)?;
+        ensure!(read_response(&function.invoke(event.clone())?.response()?)?.status == status);
+        ensure!(function.get("/v1/export")?.status == 200, "a signed request is served");
+    }
+    Ok(())
+}

@@ -16,12 +16,12 @@ const BEYOND_LOOPBACK: &str = "--listen 192.0.2.1:8080";
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
-fn non_loopback_listener_without_keys_warns() -> Result<()> {
+fn non_loopback_listener_without_keys_is_rejected() -> Result<()> {
     let keyed = format!("--token-keys {}", stdout_of("token key")?);
     for command in ["up".to_owned(), format!("doctor --broker {}", broker_url()?)] {
         for keys in ["", &keyed] {
             let output = format!("{:?}", run(&format!("{command} {BEYOND_LOOPBACK} {keys}"))?);
-            ensure!(output.contains("without --token-keys") == keys.is_empty(), "{output}");
+            ensure!(output.contains("would open the database") == keys.is_empty(), "{output}");
         }
     }
     Ok(())

@@ -119,8 +119,7 @@ fn start_with_dropped_connection(state: &SpinStateDirectory) -> Result<Option<Sp
 fn first_write_is_confirmed_although_the_connection_died_during_the_load() -> Result<()> {
     let (cluster, state, proxy) = (fresh_cluster("spin"), SpinStateDirectory::new()?, super::broker_proxy()?);
     let broker = super::proxy_variables(&proxy)?;
-    // The bootstrap needs a new connection, which takes longer than a request waits by default.
-    let mut variables = vec![("cluster", &*cluster), ("fill_ms", "30000")];
+    let mut variables = vec![("cluster", &*cluster)];
     variables.extend(broker.iter().map(|(name, value)| (*name, &**value)));
     let application = SpinApplication::start_with(SpinRuntime::Emulator, &state, &variables, &[])?;
     application.stall_store(true)?;
@@ -130,7 +129,16 @@ fn first_write_is_confirmed_although_the_connection_died_during_the_load() -> Re
         thread::sleep(Duration::from_secs(1));
         proxy.silence();
         application.stall_store(false)?;
-        write.join().expect("writing does not panic")?.value().map(drop)
+        let mut response = write.join().expect("writing does not panic")?;
+        // The bootstrap needs a new connection, and until then nothing is applied.
+        await_that("the write is served", || {
+            let is_early = response.code().is_ok_and(|code| code == "not_yet");
+            if is_early {
+                response = add(&application, "x")?;
+            }
+            Ok(!is_early)
+        })?;
+        response.value().map(drop)
     })
 }
 

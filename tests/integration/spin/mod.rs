@@ -1,6 +1,7 @@
 //! Tests the packaged Spin application against a real RabbitMQ. Writes must survive while instances
 //! start and stop, several at a time.
 
+mod access;
 mod damage;
 mod durability;
 mod housekeeping;

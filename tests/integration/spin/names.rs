@@ -86,11 +86,15 @@ fn error_for_an_unresolved_name_says_what_to_set() -> Result<()> {
     ];
     SpinRuntime::on_each(|runtime| {
         let check = |(variables, code, cause): &(Vec<(&str, &str)>, &str, &str)| {
-            let response = write_once(runtime, &[&[("broker", &*url)], &variables[..]].concat())?;
-            let error = text(&response);
-            ensure!(response.status == 503 && response.code()? == *code, "{variables:?}: {error}");
-            ensure!([NAME, cause, "broker_address", "dns_address"].iter().all(|it| error.contains(it)), "{error}");
-            Ok(())
+            let state = SpinStateDirectory::new()?;
+            let application = start(runtime, &state, &[&[("broker", &*url)], &variables[..]].concat())?;
+            // The first attempts to connect give up earlier than the DNS query.
+            await_that(cause, || {
+                let response = add(&application, "x")?;
+                let error = text(&response);
+                ensure!(response.status == 503 && response.code()? == *code, "{variables:?}: {error}");
+                Ok([NAME, cause, "broker_address", "dns_address"].iter().all(|it| error.contains(it)))
+            })
         };
         thread::scope(|scope| {
             let running: Vec<_> = cases.iter().map(|case| scope.spawn(move || check(case))).collect();

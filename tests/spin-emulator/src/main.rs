@@ -15,8 +15,8 @@ use serde_json::json;
 ///
 /// The first line of output is JSON. `listening` is the application's address, and `control` is the
 /// address for reading statistics (GET /stats), dropping all instances (POST /evict) and stalling
-/// the key-value store (POST /stall, POST /resume). The component's output goes to stderr. Ctrl-C
-/// stops the emulator.
+/// the key-value store (POST /stall, POST /resume). Other requests to it reach the application as
+/// if from another component. The component's output goes to stderr. Ctrl-C stops the emulator.
 #[derive(Debug, Parser)]
 #[command(name = "spin-emulator", max_term_width = 100)]
 struct EmulatorArguments {

@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use anyhow::{Context as _, Result, ensure};
 use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
-use axum::extract::{Request, State};
+use axum::extract::{ConnectInfo, Request, State};
 use axum::http::uri::{Authority, Scheme};
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
@@ -58,7 +58,7 @@ pub async fn serve_control(state: &Arc<ServerState>, address: SocketAddr) -> Res
     let stall =
         |is_stalled| post(async move |State(state): State<Arc<ServerState>>| state.access.set_stalled(is_stalled));
     let router = Router::new().route("/stats", get(stats)).route("/evict", post(evict));
-    let router = router.route("/stall", stall(true)).route("/resume", stall(false));
+    let router = router.route("/stall", stall(true)).route("/resume", stall(false)).fallback(handle_chained_request);
     serve(router.with_state(Arc::clone(state)), address).await
 }
 
@@ -67,12 +67,21 @@ async fn serve(router: Router, address: SocketAddr) -> Result<SocketAddr> {
     let address = listener.local_addr()?;
     tokio::spawn(async move {
         // The server runs until the process exits, so its result is not needed.
-        let _ = axum::serve(listener, router).await;
+        let _ = axum::serve(listener, router.into_make_service_with_connect_info::<SocketAddr>()).await;
     });
     Ok(address)
 }
 
-async fn handle_request(State(state): State<Arc<ServerState>>, mut request: Request) -> Response {
+/// Handles a request as Spin does if another component of the application has sent it.
+async fn handle_chained_request(state: State<Arc<ServerState>>, request: Request) -> Response {
+    handle_request(state, ConnectInfo(SocketAddr::from(([0, 0, 0, 0], 0))), request).await
+}
+
+async fn handle_request(
+    State(state): State<Arc<ServerState>>,
+    ConnectInfo(client): ConnectInfo<SocketAddr>,
+    mut request: Request,
+) -> Response {
     // Spin serves this prefix itself, so its health route succeeds whatever the application does.
     match request.uri().path().strip_prefix("/.well-known/spin/") {
         Some("health") => return "OK".into_response(),
@@ -83,6 +92,7 @@ async fn handle_request(State(state): State<Arc<ServerState>>, mut request: Requ
         return StatusCode::NOT_FOUND.into_response();
     };
     request.headers_mut().append("spin-path-info", rest);
+    request.headers_mut().append("spin-client-addr", client.to_string().parse().expect("an address is ASCII"));
     match dispatch(&state, request).await {
         Ok(response) => response,
         Err(error) => {

@@ -121,8 +121,8 @@ settings! {
         LISTEN: "listen", "ADDRESS:PORT" [up node doctor lambda embedded]
             Address, Is("127.0.0.1:8080");
             on LAMBDA: Address, Is("127.0.0.1:2780");
-            "Where to serve HTTP. Port 0 picks a free port. Without `token-keys` or `token-jwks`, \
-             anyone who can connect can read and write everything";
+            "Where to serve HTTP. Port 0 picks a free port. An address that is not on loopback \
+             requires `token-keys`, `token-jwks` or `allow-anonymous`";
         ALLOW_ORIGIN: "allow-origin", "ORIGIN,…" [up node spin embedded]
             Origins, Described("origins on this machine");
             on SPIN: List, Described("origins on this machine for requests to localhost; otherwise any origin may \
@@ -134,8 +134,9 @@ settings! {
         ALLOW_HOST: "allow-host", "NAME,…" [up node spin embedded]
             Hosts, Described("localhost and IP addresses when listening on loopback, otherwise any");
             on SPIN: List, Described("any");
-            "Additional Host header values to accept, for example behind a proxy. When running \
-             Spin on your own machine, set this to `localhost` to prevent DNS rebinding";
+            "Additional Host header values to accept, for example behind a proxy. Requires \
+             `token-keys`, `token-jwks` or `allow-anonymous`. When running Spin on your own \
+             machine, set this to `localhost` to prevent DNS rebinding";
         FILL_MS: "fill-ms", "MS" [up node lambda spin embedded]
             Number(0, 60_000), Is("5000");
             "How long a request waits for a new replica to load the database. After this time, \
@@ -163,10 +164,15 @@ settings! {
 
     "Security" {
         TOKEN_KEYS: "token-keys", "KEY,…" [up node doctor token lambda spin embedded]
-            Secret, Described("none: no request needs a token, unless `token-jwks` is set");
+            Secret, Described("none: only private callers are served, unless `token-jwks` is set");
             "The keys that sign access tokens; create one with `dayfly token key`. When keys are \
              set, every request except /healthz and /readyz needs a token. Prefer the environment \
              variable or the settings file, since flags are visible in the process list";
+        ALLOW_ANONYMOUS: "allow-anonymous", "true|false" [up node doctor lambda spin embedded]
+            Switch, Is("false");
+            "Let anyone who can connect read and write everything, unless `token-keys` or \
+             `token-jwks` is set. Without any of these, requests are served only on a loopback port \
+             that Dayfly has opened, behind AWS IAM, and to the components of a Spin application";
         CLUSTER_KEYS: "cluster-keys", "KEY,…" [up node doctor lambda spin embedded]
             Secret, Described("none: nothing is encrypted");
             "The keys that encrypt and authenticate messages between replicas and stored data. \

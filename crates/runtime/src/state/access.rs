@@ -89,8 +89,8 @@ impl AccessControl {
     ) -> Result<Option<String>, PlainResponse> {
         self.policy.check_host = match caller {
             Caller::Trusted => return Ok(None),
-            Caller::Loopback => true,
-            Caller::Network => !self.policy.hosts.is_empty(),
+            Caller::Loopback | Caller::Mounted => true,
+            Caller::Network | Caller::Internal => !self.policy.hosts.is_empty(),
         };
         let header = |name: &str| header(&request.headers, name);
         let Some(policy) = settings.origin_policy(&self.policy, header("host")) else { return Ok(None) };

@@ -117,8 +117,13 @@ Parameters:
     AllowedValues: [AWS_IAM, NONE]
     Description: >-
       Authentication for the function URL. AWS_IAM requires signed requests from principals with
-      lambda:InvokeFunctionUrl and lambda:InvokeFunction. NONE makes the URL public, so anyone with
-      an access token can use it, or anyone at all if TokenKeysSecret and TokenJwks are empty
+      lambda:InvokeFunctionUrl and lambda:InvokeFunction. NONE makes the URL public, and requires
+      TokenKeysSecret, TokenJwks or AllowAnonymous
+  AllowAnonymous:
+    Type: String
+    Default: "false"
+    AllowedValues: ["true", "false"]
+    Description: Without access tokens, lets anyone who can reach a public URL read and write everything
   AllowOrigins:
     Type: String
     Default: ""
@@ -215,6 +220,7 @@ Resources:
             - !Sub "{{resolve:secretsmanager:${BrokerSecret}:SecretString:::${BrokerSecretVersion}}}"
             - !Sub "{{resolve:secretsmanager:${BrokerSecret}:SecretString}}"
           DAYFLY_TOKEN_KEYS: !If [HasTokenKeys, !Sub "{{resolve:secretsmanager:${TokenKeysSecret}}}", ""]
+          DAYFLY_ALLOW_ANONYMOUS: !Ref AllowAnonymous
           DAYFLY_TOKEN_JWKS: !Ref TokenJwks
           DAYFLY_TOKEN_ISSUER: !Ref TokenIssuer
           DAYFLY_TOKEN_AUDIENCE: !Ref TokenAudience

@@ -72,6 +72,8 @@ resource "aws_lambda_function" "replica" {
       DAYFLY_TOKEN_RULES    = var.token_rules
       DAYFLY_TOKEN_CLAIM    = var.token_claim
 
+      DAYFLY_ALLOW_ANONYMOUS = var.allow_anonymous
+
       DAYFLY_TOKEN_KEYS   = join(",", data.aws_secretsmanager_secret_version.token_keys[*].secret_string)
       DAYFLY_CLUSTER_KEYS = join(",", data.aws_secretsmanager_secret_version.cluster_keys[*].secret_string)
     }

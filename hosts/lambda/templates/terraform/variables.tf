@@ -97,8 +97,14 @@ variable "trigger_functions" {
   default     = []
 }
 
+variable "allow_anonymous" {
+  description = "Without access tokens, lets anyone who can reach a public URL read and write everything."
+  type        = bool
+  default     = false
+}
+
 variable "auth_type" {
-  description = "Authentication for the function URL. AWS_IAM requires signed requests from principals with lambda:InvokeFunctionUrl and lambda:InvokeFunction. NONE makes the URL public, so anyone with an access token can use it, or anyone at all if token_keys_secret and token_jwks are empty."
+  description = "Authentication for the function URL. AWS_IAM requires signed requests from principals with lambda:InvokeFunctionUrl and lambda:InvokeFunction. NONE makes the URL public, and requires token_keys_secret, token_jwks or allow_anonymous."
   type        = string
   default     = "AWS_IAM"
 

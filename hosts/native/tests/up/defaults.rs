@@ -47,3 +47,17 @@ fn startup_message_names_the_storage() {
         assert_eq!(created, usize::from(storage != "memory only"), "{args:?}");
     }
 }
+
+#[test]
+fn server_for_other_machines_does_not_start_without_access_control() {
+    let node = ["node", "--broker", "amqp://127.0.0.1:1/"];
+    for command in [&["up", "--data", ":memory:"][..], &node] {
+        // The check precedes the bind, so nothing listens on this documentation address.
+        for public in [&["--listen", "192.0.2.1:0"][..], &["--listen", "127.0.0.1:0", "--allow-host", "db.example"]] {
+            let output = Command::new(env!("CARGO_BIN_EXE_dayfly")).args(command).args(public).output();
+            let output = output.expect("dayfly starts");
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.code() == Some(2) && error.contains("dayfly token key"), "{public:?}: {error}");
+        }
+    }
+}

@@ -331,8 +331,8 @@ fn invalid_arguments_fail_before_startup() {
 
 #[test]
 fn only_local_and_allowed_origins_are_accepted() {
-    let cluster =
-        UpTestCluster::start(&["--replicas", "1", "--allow-origin", "https://shop.example", "--allow-host", "box.lan"]);
+    let allowed = ["--allow-origin", "https://shop.example", "--allow-host", "box.lan", "--allow-anonymous"];
+    let cluster = UpTestCluster::start(&[&["--replicas", "1"], &allowed[..]].concat());
     let send_raw = |head: &str, body: &str| {
         let mut connection = cluster.connect();
         connection.write(format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).as_bytes());

@@ -185,6 +185,10 @@ fn clients_and_log_report_checkpoint_loading() {
     page.write(format!("GET {VISITS} HTTP/1.1\r\nhost: localhost\r\naccept: text/event-stream\r\n\r\n").as_bytes());
     let mut lines = BufReader::new(page.stream).lines().map_while(Result::ok);
     assert_eq!(lines.next().as_deref(), Some("HTTP/1.1 200 OK"));
+    // The replica has moved its predecessor's directory aside.
+    let directories = fs::read_dir(directory.0.path()).expect("it is there").filter_map(Result::ok);
+    let mut candidates = directories.map(|entry| entry.path().join(part.file_name().expect("it has a name")));
+    let part = candidates.find(|path| path.exists()).expect("it is there");
     // The blocked read gets the contents through the FIFO, and later reads find an ordinary file.
     let mut writer = File::options().write(true).open(&part).expect("the FIFO has a reader");
     fs::remove_file(&part).expect("it is there");

@@ -133,11 +133,11 @@ pub struct PendingResponse {
 
 impl PendingResponse {
     /// Passes a request to the runtime.
-    pub fn submit(instance: Rc<SpinInstance>, request: Request) -> Self {
+    pub fn submit(instance: Rc<SpinInstance>, caller: wit::Caller, request: Request) -> Self {
         let id = instance.last_id.get().wrapping_add(1);
         instance.last_id.set(id);
         instance.mailboxes.borrow_mut().insert(id, Mailbox::default());
-        if let Some(response) = instance.call(|runtime| runtime.request(id, wit::Caller::Network, request)) {
+        if let Some(response) = instance.call(|runtime| runtime.request(id, caller, request)) {
             instance.respond(response, false);
         }
         Self { instance, id }
