@@ -7,7 +7,8 @@ const limiter = db.limiter("visits", { limit: 5, windowMs: 60_000 });
 
 /** @param {Request} request */
 async function respond(request) {
-  const visitor = request.headers.get("spin-client-addr")?.replace(/:\d+$/, "") ?? "unknown";
+  // Spin appends the visitor's address and port to any that the visitor has sent.
+  const visitor = request.headers.get("spin-client-addr").split(",").at(-1).trim().replace(/:\d+$/, "");
   const { allowed } = await limiter.hit(visitor);
   if (!allowed) return new Response("too many visits\n", { status: 429 });
   return new Response(`visit ${await db.gcounter("visits").increment()}\n`);

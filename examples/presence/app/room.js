@@ -4,22 +4,15 @@ import { Dayfly } from "dayfly";
 import { useWatch } from "dayfly/react";
 import { useEffect, useState } from "react";
 
-/** A token lasts ten minutes, and is replaced after five. */
-const RENEW_MS = 300_000;
-let cached = { token: "", renewAt: 0 };
-
-async function token() {
-  if (Date.now() >= cached.renewAt) {
-    const response = await fetch("/token", { method: "POST" });
-    if (!response.ok) throw new Error(`/token returned ${response.status}`);
-    cached = { token: await response.text(), renewAt: Date.now() + RENEW_MS };
-  }
-  return cached.token;
+async function fetchToken() {
+  const response = await fetch("/token", { method: "POST" });
+  if (!response.ok) throw new Error(`/token returned ${response.status}`);
+  return response.text();
 }
 
 /** @param {{url: string, name: string, initial: {online: string[], isParty: boolean}}} props */
 export function Room({ url, name, initial }) {
-  const [db] = useState(() => new Dayfly(url, { token }));
+  const [db] = useState(() => new Dayfly(url, { fetchToken }));
   const online = useWatch(db.orset("online"), { initialValue: initial.online });
   const party = useWatch(db.lwwregister("flags/party"), { initialValue: initial.isParty });
 
