@@ -33,7 +33,9 @@ export function failIfUsed(request, error) {
       enumerable: true,
       // express-session reads both itself, until it has given the session its own `save`.
       get: () => ((isUsed ||= Object.hasOwn(session, "save")), Reflect.get(values, name)),
-      set: (value) => void Reflect.set(values, name, value),
+      set(value) {
+        Reflect.set(values, name, value);
+      },
     });
   }
   /** Returns whether the response must fail. Otherwise hides the session from express-session. */
