@@ -22,7 +22,7 @@ pub enum LoadFormat {
 
 /// The input of a load: JSON Lines, or CSV in which each row counts as one line.
 pub enum LoadInput<R> {
-    Lines(LineReader<R>),
+    Lines(Box<LineReader<R>>),
     Csv(Box<CsvReader<R>>),
 }
 
@@ -34,7 +34,7 @@ impl<R: Read> LoadInput<R> {
                 lines if lines.has_array() => Err(io::Error::other(
                     "the file is a JSON array instead of one operation per line: use `jq -c '.[]' FILE | dayfly load -`",
                 )),
-                lines => Ok(Self::Lines(lines)),
+                lines => Ok(Self::Lines(Box::new(lines))),
             },
         }
     }
