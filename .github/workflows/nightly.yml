@@ -13,7 +13,7 @@ jobs:
       image: rust:1.95-bookworm
       options: --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           fetch-depth: 0
       - uses: ./.github/actions/setup
@@ -38,12 +38,12 @@ jobs:
       image: rust:1.95-bookworm
       options: --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - run: >
           DAYFLY_FIRST_SEED=$((1000000 + GITHUB_RUN_NUMBER * 10000)) DAYFLY_SEEDS=10000
           cargo test -p dayfly-simulation -- --nocapture ${{ matrix.filters }}
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v6
         with:
           name: histories-${{ matrix.name }}
           path: |
@@ -57,13 +57,13 @@ jobs:
       image: rust:1.95-bookworm
       options: --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           fetch-depth: 0
       - uses: ./.github/actions/setup
       - run: DAYFLY_FIRST_SEED=$((1000000 + GITHUB_RUN_NUMBER * 10000)) DAYFLY_SEEDS=2000 cargo xtask upgrade
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v6
         with:
           name: histories-upgrade
           path: target/tmp/features-upgraded
@@ -74,7 +74,7 @@ jobs:
       image: rust:1.95-bookworm
       options: --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - run: PROPTEST_RNG_SEED="$GITHUB_RUN_ID" PROPTEST_CASES=5000 cargo test -p dayfly-core -p dayfly-common
   soak:
     runs-on: ubuntu-latest
@@ -83,7 +83,7 @@ jobs:
       image: rust:1.95-bookworm
       options: --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - uses: ./.github/actions/setup
       - run: cargo xtask soak --minutes 30
   mutations:
@@ -93,13 +93,13 @@ jobs:
       image: rust:1.95-bookworm
       options: --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - run: cargo xtask mutations
   fuzz:
     runs-on: ubuntu-latest
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - run: rustup toolchain install nightly --profile minimal && cargo install --locked cargo-fuzz
       - working-directory: component/core
         run: |
@@ -108,7 +108,7 @@ jobs:
             cargo +nightly fuzz run "$target" -- -max_total_time=600
           done
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v6
         with:
           name: crashes
           path: component/core/fuzz/artifacts

@@ -12,7 +12,7 @@ jobs:
       image: rust:1.95-bookworm
       options: --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - uses: ./.github/actions/setup
       - name: Check that the tag names the version
         run: test "$GITHUB_REF_NAME" = "v$(cargo pkgid --package dayfly | sed 's/.*[#@]//')"
@@ -21,7 +21,7 @@ jobs:
       - run: cargo xtask package lambda-layer
       - run: cargo xtask package spin
       - run: packaging/collect-release target/assets
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: assets
           path: target/assets
@@ -34,7 +34,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           path: assets
           merge-multiple: true

@@ -22,11 +22,11 @@ jobs:
       run:
         shell: bash
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v4
+      - uses: actions/checkout@v5
+      - uses: actions/setup-node@v6
         with:
           node-version: 22
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.12"
       - run: cargo install --locked --path hosts/native --root installed
@@ -47,7 +47,7 @@ jobs:
       - if: runner.os != 'Windows'
         run: cargo xtask package lambda && cargo xtask package lambda --arm64
       - run: tar --create --gzip --file dayfly-${{ matrix.name }}.tar.gz --directory installed/bin .
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: binary-${{ matrix.name }}
           path: dayfly-${{ matrix.name }}.tar.gz

@@ -8,7 +8,7 @@ runs:
         apt-get update
         apt-get install --yes --no-install-recommends procps python3-pip python3-venv
         git config --global --add safe.directory "$GITHUB_WORKSPACE"
-    - uses: actions/setup-node@v4
+    - uses: actions/setup-node@v6
       with:
         node-version: 20
     - uses: mamba-org/setup-micromamba@v2
