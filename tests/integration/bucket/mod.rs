@@ -251,6 +251,7 @@ fn unusable_bucket_is_reported_with_the_cause() -> Result<()> {
     let profile = garage.profile()?;
     for (variable, value, code, reason) in [
         ("DAYFLY_DATA", "s3://missing/x", 1, "s3://missing/x/local cannot be listed: NoSuchBucket"),
+        ("DAYFLY_DATA", "s3://state--use1-az4--x-s3/x", 2, "use a general purpose bucket"),
         ("DAYFLY_DATA", "s4://state", 2, "s3://BUCKET/PREFIX"),
         ("DAYFLY_DATA", "s3:///x", 2, "s3://BUCKET/PREFIX"),
         ("AWS_SECRET_ACCESS_KEY", "wrong", 1, "check the credentials"),
@@ -263,7 +264,7 @@ fn unusable_bucket_is_reported_with_the_cause() -> Result<()> {
     expect_startup_failure(
         program(garage)?.env("DAYFLY_DATA", ":memory:").env("DAYFLY_CONFIRM", "stored"),
         2,
-        "only with --data",
+        "only with data",
     )?;
     garage.permit("deny --write")?;
     // At startup the host lists the bucket, and then tests write access. A write error therefore

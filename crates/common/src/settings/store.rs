@@ -67,8 +67,12 @@ impl StoreSettings {
     /// Locates a bucket. `variable` looks up an AWS environment variable.
     ///
     /// # Errors
-    /// Fails if the region or the endpoint is malformed.
+    /// Fails if the region or the endpoint is malformed, or the bucket is of S3 Express.
     pub fn address(&self, bucket: &str, variable: impl Fn(&str) -> Option<String>) -> Result<BucketAddress, String> {
+        // Only directory buckets may have this suffix. They need `CreateSession`, and list unordered.
+        if bucket.ends_with("--x-s3") {
+            return Err(format!("{bucket} is an S3 Express directory bucket: use a general purpose bucket"));
+        }
         let first_of = |names: [&str; 2]| {
             names.into_iter().find_map(|name| Some(NamedValue { name: name.to_owned(), text: variable(name)? }))
         };
