@@ -18,62 +18,20 @@ terraform {
   }
 }
 
-variable "name" {
-  description = "The name of the function, its role and the layer."
-  type        = string
-  default     = "dayfly-visits"
-}
-
-variable "broker_secret" {
-  description = "The name or ARN of the Secrets Manager secret that contains the broker URL."
-  type        = string
-  default     = "dayfly-broker"
-}
-
-variable "cluster" {
-  description = "The name of the cluster that the replicas join."
-  type        = string
-  default     = "main"
-
-  validation {
-    condition     = can(regex("^[a-z0-9._-]{1,64}$", var.cluster))
-    error_message = "The cluster name must have 1 to 64 lower-case letters, digits, dots, underscores or hyphens."
-  }
-}
-
-variable "data_bucket" {
-  description = "An existing S3 bucket in this region, in which replicas save the database under dayfly/CLUSTER/. Required with Amazon MQ. If empty, the broker log holds the database."
-  type        = string
-  default     = ""
-}
-
-variable "broker_log" {
-  description = "Whether the broker keeps a log from which new replicas load the database. By default it does unless the broker has no streams. Use the same value in the whole cluster."
-  type        = bool
-  default     = null
-}
-
-variable "concurrency" {
-  description = "Reserved concurrency, which caps the number of replicas and broker connections. -1 means no limit, and is required unless the account's concurrency quota leaves 100 unreserved."
-  type        = number
-  default     = -1
-}
-
-variable "architecture" {
-  description = "x86_64, or arm64 for a layer that was built with --arm64."
-  type        = string
-  default     = "x86_64"
-}
-
 locals {
   zip = "${path.module}/../../../../target/lambda/dayfly-layer-${var.architecture}.zip"
 
   bucket_arn = "arn:${data.aws_partition.current.partition}:s3:::${var.data_bucket}"
 }
 
-# Terraform copies this secret into its state. Restrict access to the state as you do for the secret.
+# Terraform copies these secrets into its state. Restrict access to the state as you do for them.
 data "aws_secretsmanager_secret_version" "broker" {
   secret_id = var.broker_secret
+}
+
+data "aws_secretsmanager_secret_version" "cluster_keys" {
+  count     = var.cluster_keys_secret == "" ? 0 : 1
+  secret_id = var.cluster_keys_secret
 }
 
 data "aws_partition" "current" {}
@@ -109,12 +67,45 @@ resource "aws_lambda_function" "visits" {
 
   reserved_concurrent_executions = var.concurrency
 
+  dynamic "vpc_config" {
+    for_each = length(var.subnet_ids) == 0 ? [] : [1]
+
+    content {
+      subnet_ids         = var.subnet_ids
+      security_group_ids = var.security_group_ids
+    }
+  }
+
+  # Lambda checks the role's access to the network when it creates the function.
+  depends_on = [aws_iam_role_policy_attachment.network]
+
   environment {
     variables = {
       DAYFLY_BROKER     = data.aws_secretsmanager_secret_version.broker.secret_string
       DAYFLY_BROKER_LOG = var.broker_log == null ? "" : tostring(var.broker_log)
       DAYFLY_CLUSTER    = var.cluster
       DAYFLY_DATA       = var.data_bucket == "" ? "" : "s3://${var.data_bucket}/dayfly"
+      DAYFLY_CONFIRM    = var.confirm
+      DAYFLY_LINGER     = var.linger
+      DAYFLY_STORE_MIB  = tostring(var.store_mib)
+
+      DAYFLY_CLUSTER_KEYS  = join(",", data.aws_secretsmanager_secret_version.cluster_keys[*].secret_string)
+      DAYFLY_TRIGGER_HOSTS = join(",", var.trigger_hosts)
+
+      DAYFLY_BROKER_LOG_MIB    = var.broker_log_mib
+      DAYFLY_INBOX_MIB         = var.inbox_mib
+      DAYFLY_RETENTION         = var.retention
+      DAYFLY_QUEUE_TYPE        = var.queue_type
+      DAYFLY_MAX_STALENESS_MS  = var.max_staleness_ms
+      DAYFLY_LOG_LEVEL         = var.log_level
+      DAYFLY_METRICS_NAMESPACE = var.metrics_namespace
+    }
+  }
+
+  lifecycle {
+    precondition {
+      condition     = var.confirm != "stored" || var.data_bucket != ""
+      error_message = "Setting confirm to \"stored\" requires a data_bucket."
     }
   }
 }
@@ -159,6 +150,29 @@ resource "aws_iam_role" "visits" {
 resource "aws_iam_role_policy_attachment" "logs" {
   role       = aws_iam_role.visits.name
   policy_arn = "arn:${data.aws_partition.current.partition}:iam::aws:policy/service-role/AWSLambdaBasicExecutionRole"
+}
+
+resource "aws_iam_role_policy_attachment" "network" {
+  count = length(var.subnet_ids) == 0 ? 0 : 1
+
+  role       = aws_iam_role.visits.name
+  policy_arn = "arn:${data.aws_partition.current.partition}:iam::aws:policy/service-role/AWSLambdaVPCAccessExecutionRole"
+}
+
+resource "aws_iam_role_policy" "triggers" {
+  count = length(var.trigger_functions) == 0 ? 0 : 1
+
+  name = "triggers"
+  role = aws_iam_role.visits.id
+
+  policy = jsonencode({
+    Version = "2012-10-17"
+    Statement = [{
+      Effect   = "Allow"
+      Action   = ["lambda:InvokeFunction"]
+      Resource = var.trigger_functions
+    }]
+  })
 }
 
 output "function_name" {

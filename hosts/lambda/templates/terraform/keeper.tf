@@ -1,11 +1,16 @@
 # A serverless alternative to `dayfly keep`. EventBridge schedules run at most once a minute and may
 # be up to a minute late.
 
+locals {
+  is_in_memory = var.broker_log == false && var.data_bucket == ""
+  has_keeper   = coalesce(var.keep_awake, local.is_in_memory || length(var.trigger_hosts) > 0)
+}
+
 resource "aws_scheduler_schedule" "wake" {
   count = var.awake
 
   name                = "${var.name}-wake-${count.index}"
-  state               = var.keep_awake ? "ENABLED" : "DISABLED"
+  state               = local.has_keeper ? "ENABLED" : "DISABLED"
   schedule_expression = "rate(1 minute)"
 
   flexible_time_window {

@@ -1,5 +1,5 @@
 # Dayfly on AWS Lambda: a function whose execution environments are the replicas, a function URL,
-# and a schedule that keeps replicas awake.
+# and a schedule that keeps replicas awake if they need that.
 #
 #   cargo xtask package lambda
 #   cd hosts/lambda/templates/terraform && terraform init && terraform apply -var broker_secret=dayfly-broker
@@ -55,6 +55,18 @@ resource "aws_lambda_function" "replica" {
   # -1 means no limit.
   reserved_concurrent_executions = var.concurrency
 
+  dynamic "vpc_config" {
+    for_each = length(var.subnet_ids) == 0 ? [] : [1]
+
+    content {
+      subnet_ids         = var.subnet_ids
+      security_group_ids = var.security_group_ids
+    }
+  }
+
+  # Lambda checks the role's access to the network when it creates the function.
+  depends_on = [aws_iam_role_policy_attachment.network]
+
   environment {
     variables = {
       DAYFLY_BROKER    = data.aws_secretsmanager_secret_version.broker.secret_string
@@ -64,7 +76,16 @@ resource "aws_lambda_function" "replica" {
       DAYFLY_LINGER    = var.linger
       DAYFLY_STORE_MIB = tostring(var.store_mib)
 
+      DAYFLY_BROKER_LOG    = var.broker_log == null ? "" : tostring(var.broker_log)
       DAYFLY_TRIGGER_HOSTS = join(",", var.trigger_hosts)
+
+      DAYFLY_BROKER_LOG_MIB    = var.broker_log_mib
+      DAYFLY_INBOX_MIB         = var.inbox_mib
+      DAYFLY_RETENTION         = var.retention
+      DAYFLY_QUEUE_TYPE        = var.queue_type
+      DAYFLY_MAX_STALENESS_MS  = var.max_staleness_ms
+      DAYFLY_LOG_LEVEL         = var.log_level
+      DAYFLY_METRICS_NAMESPACE = var.metrics_namespace
 
       DAYFLY_TOKEN_JWKS     = var.token_jwks
       DAYFLY_TOKEN_ISSUER   = var.token_issuer
@@ -160,7 +181,8 @@ resource "aws_cloudwatch_log_group" "replica" {
   retention_in_days = 14
 }
 
-# Allows the function only to write logs, access its bucket prefix and invoke trigger_functions.
+# Allows the function only to write logs, join its subnets, access its bucket prefix and invoke
+# trigger_functions.
 resource "aws_iam_role" "replica" {
   name = "${var.name}-replica"
 
@@ -186,6 +208,15 @@ resource "aws_iam_role_policy" "log" {
       Resource = "${aws_cloudwatch_log_group.replica.arn}:*"
     }]
   })
+}
+
+data "aws_partition" "current" {}
+
+resource "aws_iam_role_policy_attachment" "network" {
+  count = length(var.subnet_ids) == 0 ? 0 : 1
+
+  role       = aws_iam_role.replica.name
+  policy_arn = "arn:${data.aws_partition.current.partition}:iam::aws:policy/service-role/AWSLambdaVPCAccessExecutionRole"
 }
 
 resource "aws_iam_role_policy" "triggers" {
