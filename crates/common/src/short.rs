@@ -7,10 +7,27 @@ use dayfly_driver::{Driver, Host, Now, ShortPolicy};
 use serde_json::Value;
 
 use crate::http::wait::{WaitOptions, is_read};
-use crate::settings::{ReplicaSettings, SettingError, SettingValues, bucket_url, table};
+use crate::settings::{Durability, LAMBDA, ReplicaSettings, SettingError, SettingValues, bucket_url, table};
 
 /// The value of the setting `linger` that selects short invocations.
 pub const LINGER_CONFIRMED: &str = "confirmed";
+
+/// Returns the setting `linger`, or its default on Lambda.
+///
+/// A replica that suspends at once serves no bootstrap, so that is the default only if new replicas
+/// can load the database from storage.
+///
+/// # Errors
+/// Fails if the storage settings are invalid.
+pub fn linger(values: &SettingValues) -> Result<&str, SettingError> {
+    if let Some(given) = values.text_given(&table::LINGER) {
+        return Ok(given);
+    }
+    let Durability { data, log_bytes, confirm_without_log, .. } = Durability::new(values)?;
+    let is_log_certain = log_bytes > 0 && confirm_without_log.is_none();
+    let is_stored = is_log_certain || data.is_some() || bucket_url(values).is_some();
+    Ok(if values.host == LAMBDA && is_stored { LINGER_CONFIRMED } else { "quiet" })
+}
 
 /// The validated settings of short invocations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +48,7 @@ impl ShortSettings {
     pub fn new(values: &SettingValues) -> Result<Option<Self>, SettingError> {
         let bound_ms = values.number_given(&table::MAX_STALENESS_MS).filter(|_| bucket_url(values).is_none());
         let reject = |reason: String| Err(values.reject(&table::MAX_STALENESS_MS, &reason));
-        if values.text_given(&table::LINGER) != Some(LINGER_CONFIRMED) {
+        if linger(values)? != LINGER_CONFIRMED {
             return match bound_ms {
                 Some(_) => reject(format!("needs {} to be `{LINGER_CONFIRMED}`", values.name(&table::LINGER))),
                 None => Ok(None),
@@ -90,7 +107,7 @@ pub(crate) fn has_due_triggers(status: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::{LAMBDA, SettingOrigin, environment_variable};
+    use crate::settings::{SettingOrigin, environment_variable};
 
     fn read(given: &[(&str, &str)]) -> Result<Option<ShortSettings>, SettingError> {
         ShortSettings::new(&SettingValues::read(LAMBDA, |name| {

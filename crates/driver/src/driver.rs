@@ -191,6 +191,8 @@ pub struct Driver<H: Host> {
     is_unannounced: bool,
     /// Requested new value for `awake_until`, not yet passed to the component.
     extend_until: Option<Duration>,
+    /// Wall-clock time at which to announce the next part of the awake period.
+    renew_at: Option<Duration>,
     /// Idle time after which the replica freezes early, even if the platform has granted it more
     /// time.
     idle_timeout: Option<Duration>,
@@ -262,6 +264,7 @@ impl<H: Host> Driver<H> {
             granted_until: Duration::ZERO,
             is_unannounced: false,
             extend_until: None,
+            renew_at: None,
             idle_timeout: None,
             held_until: Duration::ZERO,
             idle_since: now.steady,

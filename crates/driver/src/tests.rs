@@ -536,7 +536,7 @@ fn idle_timeout_ends_period_unless_grant_has_none() {
     rig.effects.quiet = true;
     rig.driver.linked(0, rig.now());
     rig.driver.begin(rig.now());
-    assert_eq!(rig.turn(), ["wake 1010000"]);
+    assert_eq!(rig.turn(), ["wake 1005000"], "a period that may end early is announced in parts");
     rig.driver.grant(grant(1_000, None), rig.now());
     assert!(rig.advance(900).is_empty(), "a grant without an idle timeout keeps the replica awake");
     rig.driver.ask("read");

@@ -50,6 +50,7 @@ pub struct LambdaSettings {
     pub linger: Linger,
     /// Set if `linger` is [`Linger::Confirmed`].
     pub short: Option<ShortSettings>,
+    pub metrics_namespace: Option<String>,
     /// Directory of the precompiled component. `None` means the directory of the executable.
     pub component_dir: Option<PathBuf>,
 }
@@ -58,8 +59,8 @@ pub struct LambdaSettings {
 pub enum Linger {
     /// Stay awake for this long after a response, but not past the invocation's deadline.
     For(Duration),
-    /// Stay awake until the replica has been idle for this long, but not past the invocation's
-    /// deadline.
+    /// Stay awake until the replica has been idle for this long, or a little longer if its peers
+    /// keep it busy.
     Quiet(Duration),
     /// Suspend as soon as the invocation's writes are confirmed.
     Confirmed,
@@ -113,6 +114,7 @@ impl LambdaSettings {
             bootstrap_wait: Duration::from_millis(values.bootstrap_wait_ms()),
             linger: linger(&values)?,
             short: ShortSettings::new(&values)?,
+            metrics_namespace: values.text_given(&table::METRICS_NAMESPACE).map(str::to_owned),
             component_dir: values.text_given(&table::COMPONENT_DIR).map(PathBuf::from),
         })
     }
@@ -155,7 +157,7 @@ pub fn values(get: impl Fn(&str) -> Option<String>) -> Result<SettingValues, Set
 }
 
 fn linger(values: &SettingValues) -> Result<Linger, SettingError> {
-    let text = values.text(&table::LINGER);
+    let text = dayfly_common::short::linger(values)?;
     let parsed = match text.strip_prefix("quiet:") {
         Some(rest) => seconds(rest, QUIET_SECONDS).map(Linger::Quiet),
         None if text == LINGER_CONFIRMED => Some(Linger::Confirmed),
@@ -191,8 +193,17 @@ mod tests {
         assert_eq!((environment.config.host.as_str(), environment.config.region.as_str()), ("lambda", "eu-north-1"));
         assert_eq!((environment.config.zone.as_str(), environment.config.name), ("", None));
         assert_eq!((environment.broker.cluster.as_str(), environment.broker.log_bytes), ("local", 512 << 20));
-        assert_eq!(environment.linger, Linger::Quiet(QUIET_DEFAULT));
         assert_eq!(environment.durability.confirm, "broker");
+    }
+
+    #[test]
+    fn replica_lingers_by_default_only_if_nothing_else_keeps_the_data() {
+        let settings = read(&[BROKER]).expect("valid settings");
+        assert!(settings.linger == Linger::Confirmed && settings.short.is_some());
+        for in_memory in [("DAYFLY_BROKER_LOG", "false"), ("DAYFLY_DATA", ":memory:")] {
+            let settings = read(&[BROKER, in_memory]).expect("valid settings");
+            assert_eq!((settings.linger, settings.short), (Linger::Quiet(QUIET_DEFAULT), None));
+        }
     }
 
     #[test]

@@ -10,6 +10,8 @@ use serde_json::Value;
 /// maximum timeout.
 pub const WAKE_SECONDS_MAX: f64 = 900.0;
 
+pub const HEALTH_PATH: &str = "/healthz";
+
 #[derive(Debug)]
 pub enum InvocationEvent {
     Http(Request),
@@ -25,9 +27,9 @@ pub struct MessageBatch {
 }
 
 const ACCEPTED: &str = concat!(
-    r#"supported events are requests from a function URL or API Gateway (HTTP API with payload 1.0 or 2.0, "#,
-    r#"REST API with proxy integration), {"wake":{"seconds":30}}, and messages from a RabbitMQ event source "#,
-    r#"("rmqMessagesByQueue")"#
+    r#"supported events are requests from a function URL, an Application Load Balancer or API Gateway (HTTP API "#,
+    r#"with payload 1.0 or 2.0, REST API with proxy integration), {"wake":{"seconds":30}}, and messages from a "#,
+    r#"RabbitMQ event source ("rmqMessagesByQueue")"#
 );
 
 /// Returns whether an HTTP event came through an endpoint that has not checked an IAM signature. An

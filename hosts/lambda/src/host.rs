@@ -24,8 +24,9 @@ use crate::event::{self, InvocationEvent, MessageBatch};
 use crate::lifecycle::{
     DEADLINE_MARGIN_MS, ReplicaManager, ReplicaUnavailable, RunningReplica, instant, now_ms, with_response_limit,
 };
+use crate::metrics::MetricsLog;
 use crate::platform::{Extension, InvokeEvent};
-use crate::response;
+use crate::response::{self, ResponseFormat};
 
 /// The shortest time for which the replica promises its peers to stay awake: enough to start,
 /// respond and have the broker confirm its writes. The replica still freezes earlier if the
@@ -41,6 +42,11 @@ const RETRY_AT_ONCE: &[u8] = b"retry: 10\n\n";
 /// How long before the replica's scheduled freeze the host checks whether any triggers still have
 /// to run.
 const TRIGGERS_AHEAD: Duration = Duration::from_millis(400);
+/// Every message of a peer ends a replica's idle time. In a busy cluster, it is therefore frozen this
+/// long after it could have been idle for long enough.
+const BUSY_LINGER: Duration = Duration::from_secs(1);
+/// How long a bootstrap delays the freeze of a replica that lingers until it is idle.
+const BOOTSTRAP_LINGER: Duration = Duration::from_secs(15);
 /// How many request ids of completed invocations are remembered. A short history suffices, because
 /// Lambda runs one invocation at a time.
 const COMPLETED_IDS_MAX: usize = 64;
@@ -54,6 +60,7 @@ pub struct LambdaHost {
     /// The response to callers that IAM has not identified, unless they are served.
     closed: Option<HostError>,
     linger: Linger,
+    metrics: Option<MetricsLog>,
     /// Whether the Lambda extension is running, which stops Lambda from freezing the process right
     /// after a response.
     lingers: AtomicBool,
@@ -66,7 +73,8 @@ impl LambdaHost {
     pub fn new(manager: ReplicaManager, gate: Option<Gate>, linger: Linger) -> Self {
         let (lingers, lingers_until_ms) = (AtomicBool::new(false), AtomicU64::new(0));
         let completed_ids = watch::Sender::new(VecDeque::new());
-        Self { manager, gate, closed: None, linger, lingers, lingers_until_ms, completed_ids }
+        let metrics = MetricsLog::new(manager.settings());
+        Self { manager, gate, closed: None, linger, metrics, lingers, lingers_until_ms, completed_ids }
     }
 
     /// Sets the response to callers that IAM has not identified.
@@ -86,18 +94,18 @@ impl LambdaHost {
     pub async fn handle_event(&self, event: LambdaEvent<Value>) -> Result<Value, Diagnostic> {
         let (id, began_ms) = (event.context.request_id, now_ms());
         let deadline_ms = absolute_deadline_ms(event.context.deadline, began_ms).saturating_sub(DEADLINE_MARGIN_MS);
-        let is_http_v2 = event.payload["version"] == "2.0";
+        let format = ResponseFormat::of(&event.payload);
         let closed = self.closed.as_ref().filter(|_| crate::event::is_anonymous(&event.payload));
         let outcome = match InvocationEvent::read(event.payload) {
             Ok(InvocationEvent::Http(request)) => {
-                let mut response = match closed {
+                let response = match closed {
+                    _ if request.path == event::HEALTH_PATH => response::healthy(),
                     Some(error) => response::error(error),
                     None => self.http(&id, request, deadline_ms).await,
                 };
-                if is_http_v2 {
-                    // `cargo lambda watch` requires the `cookies` field, but REST APIs do not allow
-                    // it.
-                    response["cookies"] = Value::Array(Vec::new());
+                let response = format.apply(response);
+                if let Some(metrics) = self.metrics.as_ref().filter(|_| response["statusCode"].as_u64() >= Some(500)) {
+                    metrics.report_server_error();
                 }
                 Ok(response)
             }
@@ -363,18 +371,16 @@ impl LambdaHost {
     pub async fn finish_invocation(&self, invoked: &InvokeEvent) {
         let deadline = extension_deadline(invoked);
         let Ok(Some(running)) = timeout_at(deadline, self.manager.running()).await else { return };
-        if self.linger == Linger::Confirmed {
-            self.manager.finish_invocation(&running, deadline).await;
+        if let Some(metrics) = &self.metrics {
+            let _ = timeout_at(deadline, metrics.report_state(&running)).await;
         }
-        if let Linger::For(_) = self.linger {
-            let until = instant(self.lingers_until_ms.load(Ordering::SeqCst)).min(deadline);
-            // The replica freezes by itself at `until`. Check for pending triggers shortly before
-            // then, while there is still time to keep it awake to finish them.
-            if !running.wait_frozen(until.checked_sub(TRIGGERS_AHEAD).unwrap_or(until)).await {
-                running.finish_triggers(deadline).await;
-            }
-            if !running.wait_frozen(until).await {
-                running.freeze(LEAVE_TIMEOUT, deadline).await;
+        let held_until = instant(self.lingers_until_ms.load(Ordering::SeqCst));
+        match self.linger {
+            Linger::Confirmed => self.manager.finish_invocation(&running, deadline).await,
+            Linger::For(_) => freeze_by(&running, held_until, deadline).await,
+            Linger::Quiet(quiet) => {
+                running.finish_bootstrap(deadline.min(Instant::now() + BOOTSTRAP_LINGER)).await;
+                freeze_by(&running, held_until.max(Instant::now() + quiet + BUSY_LINGER), deadline).await;
             }
         }
         if running.wait_frozen(deadline).await {
@@ -382,6 +388,19 @@ impl LambdaHost {
         } else {
             warn!(request_id = invoked.request_id, "the invocation reached its deadline before the replica was frozen");
         }
+    }
+}
+
+/// Freezes a replica that is still awake at `until`, or once its triggers have finished.
+async fn freeze_by(running: &RunningReplica, until: Instant, deadline: Instant) {
+    let until = until.min(deadline);
+    // The replica may freeze by itself at `until`. Check for pending triggers shortly before then,
+    // while there is still time to keep it awake to finish them.
+    if !running.wait_frozen(until.checked_sub(TRIGGERS_AHEAD).unwrap_or(until)).await {
+        running.finish_triggers(deadline).await;
+    }
+    if !running.wait_frozen(until).await {
+        running.freeze(LEAVE_TIMEOUT, deadline).await;
     }
 }
 

@@ -81,6 +81,13 @@ impl RunningReplica {
         timeout_at(until, frozen_report).await.is_ok()
     }
 
+    /// Waits until the replica has bootstrapped or is frozen, or `until` passes.
+    pub async fn finish_bootstrap(&self, until: Instant) {
+        let mut report = self.replica.watch();
+        let is_over = |report: &Report| report.complete || !matches!(report.phase, Phase::Awake { .. });
+        let _ = timeout_at(until, report.wait_for(is_over)).await;
+    }
+
     /// Freezes the replica as soon as one of these happens: all accepted writes are sent, the
     /// broker makes no progress for `stall_timeout`, or `deadline` passes. Unsent writes stay in
     /// memory and are sent when the replica resumes.
@@ -168,6 +175,10 @@ impl ReplicaManager {
             loading: Mutex::new(None),
             start_failure: None.into(),
         })
+    }
+
+    pub fn settings(&self) -> &LambdaSettings {
+        &self.environment
     }
 
     pub async fn running(&self) -> Option<RunningReplica> {

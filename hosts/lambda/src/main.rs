@@ -15,6 +15,7 @@ mod host;
 mod layer;
 mod lifecycle;
 mod logging;
+mod metrics;
 mod platform;
 mod response;
 

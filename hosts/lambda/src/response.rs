@@ -1,4 +1,4 @@
-//! Builds HTTP responses in the JSON format that function URLs and API Gateway expect.
+//! Builds HTTP responses in the JSON format that function URLs, API Gateway and load balancers expect.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,6 +9,64 @@ use serde_json::{Map, Value, json};
 
 /// Lambda's 6 MiB limit on a response payload, less a safety margin.
 pub const RESPONSE_BYTES_MAX: usize = (6 << 20) - (64 << 10);
+
+/// The same for the limit of 1 MB behind an Application Load Balancer.
+pub const BALANCER_BYTES_MAX: usize = 990_000;
+
+/// The variant of the format that an event's source expects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResponseFormat {
+    Payload1,
+    Payload2,
+    LoadBalancer { has_multi_values: bool },
+}
+
+impl ResponseFormat {
+    pub fn of(event: &Value) -> Self {
+        if event["requestContext"]["elb"].is_object() {
+            Self::LoadBalancer { has_multi_values: event["multiValueHeaders"].is_object() }
+        } else if event["version"] == "2.0" {
+            Self::Payload2
+        } else {
+            Self::Payload1
+        }
+    }
+
+    /// Converts a response of this module's functions.
+    pub fn apply(self, mut response: Value) -> Value {
+        match self {
+            Self::Payload1 => {}
+            // `cargo lambda watch` requires this field, but REST APIs do not allow it.
+            Self::Payload2 => response["cookies"] = Value::Array(Vec::new()),
+            Self::LoadBalancer { has_multi_values } => {
+                if exceeds(&response, BALANCER_BYTES_MAX) {
+                    response = too_large("the load balancer's limit of 1 MB");
+                }
+                if has_multi_values {
+                    use_multi_value_headers(&mut response);
+                }
+            }
+        }
+        response
+    }
+}
+
+/// With multi-value headers enabled, a load balancer ignores the field `headers`.
+fn use_multi_value_headers(response: &mut Value) {
+    if let Some(Value::Object(headers)) = response.as_object_mut().and_then(|fields| fields.remove("headers")) {
+        response["multiValueHeaders"] = headers.into_iter().map(|(name, value)| (name, json!([value]))).collect();
+    }
+}
+
+fn exceeds(response: &Value, bytes: usize) -> bool {
+    // JSON escaping grows a body by a factor of six at most, so small responses need not be
+    // serialised to check their size.
+    response["body"].as_str().is_some_and(|body| body.len() > bytes / 6) && response.to_string().len() > bytes
+}
+
+fn too_large(limit: &str) -> Value {
+    error(&HostError::new(507, "answer_too_large", format!("the response exceeds {limit}: request less data at once")))
+}
 
 pub fn from_replica(response: Response) -> Value {
     let status = response.status;
@@ -30,13 +88,11 @@ pub fn from_replica(response: Response) -> Value {
         Err(error) => (STANDARD.encode(error.into_bytes()), true),
     };
     let payload = json!({ "statusCode": status, "headers": headers, "body": body, "isBase64Encoded": encoded });
-    // JSON escaping grows a body by a factor of six at most, so small responses need not be
-    // serialised to check their size.
-    if body.len() > RESPONSE_BYTES_MAX / 6 && payload.to_string().len() > RESPONSE_BYTES_MAX {
-        let message = "the response exceeds Lambda's limit of 6 MiB: request less data at once";
-        return error(&HostError::new(507, "answer_too_large", message));
-    }
-    payload
+    if exceeds(&payload, RESPONSE_BYTES_MAX) { too_large("Lambda's limit of 6 MiB") } else { payload }
+}
+
+pub fn healthy() -> Value {
+    json!({ "statusCode": 200, "headers": { "content-type": "text/plain" }, "body": "ok", "isBase64Encoded": false })
 }
 
 pub fn json(status: u16, body: &Value) -> Value {
@@ -85,5 +141,10 @@ mod tests {
         assert_eq!(from_replica(response(&[], vec![b'x'; 5 << 20]))["statusCode"], 200);
         // Each control character is escaped to six bytes in JSON.
         assert_eq!(from_replica(response(&[], vec![1; 2 << 20]))["statusCode"], 507);
+        let balanced = |bytes| {
+            let format = ResponseFormat::LoadBalancer { has_multi_values: false };
+            format.apply(from_replica(response(&[], vec![b'"'; bytes])))["statusCode"].take()
+        };
+        assert_eq!([balanced(400_000), balanced(600_000)], [200, 507]);
     }
 }

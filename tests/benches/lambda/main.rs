@@ -1,5 +1,6 @@
 //! Measures the packaged Lambda function: startup time, memory use, and the hourly cost of a
-//! database with sixteen replicas. `lambda/short` measures the layer and the npm package.
+//! database with sixteen replicas. `lambda/short` measures the layer and the npm package, and
+//! `lambda/busy` all three beside a replica that takes writes.
 //!
 //! `cargo xtask bench lambda [--quick] [--json]` starts a RabbitMQ and runs the files from the zip
 //! under `dayfly_tests::platform`, which freezes processes with SIGSTOP and bills as AWS does. The
@@ -7,6 +8,7 @@
 //! virtual machine. The benchmark asserts that every write succeeds and that all environments are
 //! invoked equally often, but asserts nothing about timings.
 
+mod busy;
 mod history;
 mod hour;
 mod memory;
@@ -41,6 +43,7 @@ struct LambdaBenchReport {
     warm: Vec<short::WarmInvocations>,
     cold: Vec<short::ColdInvocation>,
     history: Vec<history::StartAfterHistory>,
+    busy: Vec<busy::BusyBill>,
 }
 
 fn main() -> Result<()> {
@@ -65,6 +68,7 @@ fn main() -> Result<()> {
     let warm = short::warm(&arguments)?;
     let cold = if arguments.is_selected("lambda/short/cold") { short::cold()? } else { Vec::new() };
     let history = if arguments.is_selected("lambda/history") { history::measure()? } else { Vec::new() };
+    let busy = busy::measure(&arguments)?;
     let report = LambdaBenchReport {
         cores: std::thread::available_parallelism()?.get(),
         load_average: [before, load_average()],
@@ -75,10 +79,12 @@ fn main() -> Result<()> {
         warm,
         cold,
         history,
+        busy,
     };
     ensure!(
         report.start.is_some()
             || report.memory.is_some()
+            || !report.busy.is_empty()
             || report.hours.len() + report.warm.len() + report.cold.len() + report.history.len() > 0,
         "no benchmark matches the filter"
     );
@@ -89,6 +95,7 @@ fn main() -> Result<()> {
         report.warm.iter().for_each(|row| println!("{row}"));
         report.cold.iter().for_each(|row| println!("{row}"));
         report.history.iter().for_each(|row| println!("{row}"));
+        report.busy.iter().for_each(|row| println!("{row}"));
     }
     Ok(())
 }

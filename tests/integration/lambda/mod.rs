@@ -1,8 +1,9 @@
 //! Tests the Lambda host against a real RabbitMQ, on a simulated platform that freezes its
 //! processes.
 
+mod billing;
+mod events;
 mod layer;
-
 mod short;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};

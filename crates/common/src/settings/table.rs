@@ -388,14 +388,18 @@ settings! {
             Number(0, 60), Described("none");
             "Overrides `fill-ms` with a value in seconds";
         LINGER: "linger", "TIME" [lambda embedded]
-            Text(64), Is("quiet");
+            Text(64), Described("`confirmed`; `quiet` for a function without a broker log or a bucket");
             on EMBEDDED: Choice(&["confirmed"]), Is("confirmed");
-            "How long the replica stays awake after a response: 0 to 900 seconds, or \
-             `quiet:SECONDS` to stay awake until it has been idle for SECONDS (0.05 to 60). \
-             `quiet` means `quiet:0.25`. With `confirmed`, it suspends as soon as the invocation's \
-             writes are confirmed, which needs a bucket, a broker log or an awake replica. That is \
-             the default for the layer and for the npm package on Lambda. The environment variable \
-             LINGER is also accepted";
+            "How long the replica stays awake after a response, which is billed. With `confirmed`, \
+             it suspends as soon as the invocation's writes are confirmed, which needs a bucket, a \
+             broker log or an awake replica. With `quiet:SECONDS` (0.05 to 60), it stays awake \
+             until it has been idle for SECONDS, or a second longer in a busy cluster. `quiet` \
+             means `quiet:0.25`. Otherwise it is a number of seconds, from 0 to 900. The \
+             environment variable LINGER is also accepted";
+        METRICS_NAMESPACE: "metrics-namespace", "NAME" [lambda]
+            Text(255), Described("none: no metrics are written");
+            "The CloudWatch namespace of the metrics, which are written to the log in the embedded \
+             metric format";
         COMPONENT_DIR: "component-dir", "DIRECTORY" [lambda]
             Path, Described("the directory of `bootstrap`");
             "The directory that contains replica.cwasm and replica.sha256";

@@ -65,7 +65,7 @@ impl fmt::Display for SettingOrigin {
 /// panic if the setting is unset and has no default.
 #[derive(Clone, Debug)]
 pub struct SettingValues {
-    pub(super) host: &'static str,
+    pub(crate) host: &'static str,
     values: BTreeMap<&'static str, (SettingValue, SettingOrigin)>,
 }
 

@@ -34,6 +34,7 @@ impl<H: Host> Driver<H> {
                 self.saves.next().filter(|_| self.handover.is_none()),
                 self.handover_deadline().or_else(|| self.period_end(now)),
                 self.short_due(now),
+                self.renew_at.map(|at| now.steady + at.saturating_sub(now.wall)),
                 self.poll_deadline(),
             ]),
         }

@@ -160,7 +160,7 @@ impl<H: Host> Driver<H> {
     }
 
     /// Responds to the best-effort writes of a frame that has returned in the replica's own inbox.
-    /// The broker has then passed it to the peers too, and only its disk sync is outstanding.
+    /// The broker has then routed it, but may not have put it into the peers' inboxes yet.
     pub(super) fn note_echo(&mut self, body: &H::Body, now: Now) {
         let is_echo_of = |id: &FrameId| {
             self.frames.fingerprint(*id).is_some_and(|own| H::body_content(body).map(Fingerprint::of) == Some(own))

@@ -10,9 +10,6 @@ use super::{Driver, DriverPhase, Recency};
 use crate::host::{Host, Now};
 use crate::task::Action;
 
-/// How far ahead the replica announces that it is awake. Peers send it requests until then, so the
-/// invocation's deadline would be too late.
-const ANNOUNCED: Duration = Duration::from_secs(5);
 /// Maximum time that requests wait for the inbox backlog.
 const BACKLOG_MAX: Duration = Duration::from_secs(5);
 /// The broker's count of the backlog includes expired messages. The backlog therefore also ends
@@ -53,8 +50,6 @@ pub(super) struct ShortState {
     deadline: Duration,
     /// When the latest invocation finished, or `None` while it runs.
     finished_at: Option<Duration>,
-    /// When to announce again that the replica is awake.
-    renew_at: Option<Duration>,
     /// When the latest connection attempt began.
     connecting_at: Duration,
     /// When the replica last connected.
@@ -146,13 +141,6 @@ impl ShortState {
         self.finished_at.get_or_insert(now.wall);
     }
 
-    /// Returns the time to announce to peers for an awake period that may last until `until`.
-    pub(super) fn announce(&mut self, until: Duration, held_until: Duration, now: Now) -> Duration {
-        let announced = until.min(held_until.max(now.wall + ANNOUNCED));
-        self.renew_at = (announced < until).then(|| announced - ANNOUNCED / 2);
-        announced
-    }
-
     /// Returns when requests stop waiting for the backlog, leaving time to serve them.
     fn backlog_deadline(&self) -> Duration {
         self.linked_at + BACKLOG_MAX.min(self.deadline.saturating_sub(self.linked_at) / 2)
@@ -175,7 +163,6 @@ impl<H: Host> Driver<H> {
             policy,
             deadline: now.wall,
             finished_at: Some(now.wall),
-            renew_at: None,
             connecting_at: now.wall,
             linked_at: now.wall,
             backlog: None,
@@ -307,26 +294,18 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Renews the announcement, or begins to suspend a replica whose invocation has finished.
-    /// Returns whether it did either.
+    /// Begins to suspend a replica whose invocation has finished. Returns whether it did.
     pub(super) fn advance_short(&mut self, now: Now) -> bool {
         self.track_short(now);
-        let (is_over, is_awake) = (self.suspend_at().is_some_and(|at| at <= now.wall), self.is_awake());
+        let is_over = self.is_awake() && self.suspend_at().is_some_and(|at| at <= now.wall);
         let is_linked = self.is_linked();
-        let Some(short) = self.short.as_mut().filter(|_| is_awake) else { return false };
-        if is_over {
-            if is_linked && short.finished_at.is_some_and(|at| now.wall >= at + MAINTENANCE_MIN) {
-                // Maintenance ran out of time. Do not repeat it after every invocation.
-                (short.maintained, short.has_urgent_work, short.may_have_gap) = ((0, now.wall), false, false);
-            }
-            let left = short.deadline.saturating_sub(now.wall);
-            self.begin_drain(false, FLUSH_TIMEOUT.min(left), now);
-            return true;
+        let Some(short) = self.short.as_mut().filter(|_| is_over) else { return false };
+        if is_linked && short.finished_at.is_some_and(|at| now.wall >= at + MAINTENANCE_MIN) {
+            // Maintenance ran out of time. Do not repeat it after every invocation.
+            (short.maintained, short.has_urgent_work, short.may_have_gap) = ((0, now.wall), false, false);
         }
-        if short.renew_at.take_if(|at| *at <= now.wall).is_none() {
-            return false;
-        }
-        self.extend_until = self.extend_until.or(self.awake_until);
+        let left = short.deadline.saturating_sub(now.wall);
+        self.begin_drain(false, FLUSH_TIMEOUT.min(left), now);
         true
     }
 
@@ -353,7 +332,6 @@ impl<H: Host> Driver<H> {
         let pause = short.backlog.as_ref().filter(|_| self.is_linked() && self.frames.are_settled());
         let times = [
             self.suspend_at(),
-            short.renew_at,
             short.sharing_check_at,
             pause.map(|backlog| backlog.progress_at + BACKLOG_PAUSE),
             self.awaits_backlog(now).then(|| short.backlog_deadline()),

@@ -30,6 +30,10 @@ enum StepOutcome<H: Host> {
 
 use StepOutcome::{EndTurn, Last, More, Next, Once, Restart};
 
+/// A function is usually frozen long before its deadline, and cannot take an announcement back.
+/// It therefore announces only this far ahead that it is awake.
+const ANNOUNCED: Duration = Duration::from_secs(5);
+
 type Step<H> = fn(&mut Driver<H>, Now) -> StepOutcome<H>;
 
 impl<H: Host> Driver<H> {
@@ -140,7 +144,9 @@ impl<H: Host> Driver<H> {
         // same cap here, so that the replica freezes by the time that its peers expect.
         self.awake_until = Some(until.min(now.wall + AWAKE_MAX));
         self.granted_until = Duration::ZERO;
-        let announced = self.short.as_mut().map_or(until, |short| short.announce(until, self.held_until, now));
+        let may_end_early = self.is_short() || self.idle_timeout.is_some();
+        let announced = if may_end_early { until.min(self.held_until.max(now.wall + ANNOUNCED)) } else { until };
+        self.renew_at = (announced < until).then(|| announced - ANNOUNCED / 2);
         Task::Wake(millis(announced))
     }
 
@@ -365,6 +371,10 @@ impl<H: Host> Driver<H> {
             return More(Task::CountUnsent);
         }
         if self.is_short() && self.advance_short(now) {
+            return Restart;
+        }
+        if self.is_awake() && self.renew_at.take_if(|at| *at <= now.wall).is_some() {
+            self.extend_until = self.extend_until.or(self.awake_until);
             return Restart;
         }
         let may_skip_save = self.may_skip_save();

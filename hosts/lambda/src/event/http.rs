@@ -1,10 +1,12 @@
 //! Parses HTTP request events in payload format 2.0 (function URLs, HTTP APIs) and 1.0 (REST APIs,
-//! and HTTP APIs configured for it).
+//! HTTP APIs configured for it, and Application Load Balancers).
 //!
 //! Function URLs and REST APIs pass the path as the client sent it. HTTP APIs percent-decode it
 //! first, so a slash in a key is indistinguishable from a path separator, and a question mark in a
 //! key truncates the path. This module percent-encodes all characters that are invalid in a path.
 //! The lost characters cannot be restored, so clients send such keys in the query.
+//!
+//! In format 1.0, API Gateway decodes the query parameters, but a load balancer does not.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +15,11 @@ use base64::engine::general_purpose::STANDARD;
 use dayfly_engine::contract::Request;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
+
+use super::HEALTH_PATH;
+use crate::response::BALANCER_BYTES_MAX;
 
 const API_PREFIX: &str = "/v1/";
 const FUNCTION_URL: &str = ".lambda-url.";
@@ -44,6 +50,7 @@ struct Context {
     stage: Option<String>,
     domain_name: Option<String>,
     http: Option<Http>,
+    elb: Option<IgnoredAny>,
 }
 
 #[derive(Deserialize)]
@@ -67,23 +74,23 @@ pub(super) fn read(event: Value) -> Result<Request, String> {
         None => {
             let method = payload.http_method.ok_or_else(|| missing("httpMethod"))?;
             let path = payload.path.ok_or_else(|| missing("path"))?;
-            let query = match payload.multi_value_query_string_parameters {
-                Some(parameters) => build_query(parameters),
-                None => build_query(to_multi_value(payload.query_string_parameters)),
-            };
+            let parameters = payload.multi_value_query_string_parameters;
+            let parameters = parameters.unwrap_or_else(|| to_multi_value(payload.query_string_parameters));
+            let query = build_query(parameters, context.elb.is_none());
             (method, path, query)
         }
     };
     let headers = payload.multi_value_headers.unwrap_or_else(|| to_multi_value(payload.headers));
     let headers =
         headers.into_iter().flat_map(|(name, values)| values.into_iter().map(move |value| (name.clone(), value)));
+    let limit = context.elb.map(|_| ("dayfly-response-max".to_owned(), BALANCER_BYTES_MAX.to_string()));
     let body = payload.body.unwrap_or_default();
     let body = match payload.is_base64_encoded {
         true => STANDARD.decode(body).map_err(|error| format!("the body is not valid base64: {error}"))?,
         false => body.into_bytes(),
     };
     let path = encoded(strip_gateway_prefix(&path, context.stage.as_deref()), is_decoded);
-    Ok(Request { method, path, query, headers: headers.collect(), body })
+    Ok(Request { method, path, query, headers: headers.chain(limit).collect(), body })
 }
 
 fn to_multi_value(values: Option<BTreeMap<String, String>>) -> BTreeMap<String, Vec<String>> {
@@ -93,7 +100,8 @@ fn to_multi_value(values: Option<BTreeMap<String, String>>) -> BTreeMap<String, 
 /// Strips the prefix that API Gateway adds to the path: the stage name, or the base path of a
 /// custom domain.
 fn strip_gateway_prefix<'a>(path: &'a str, stage: Option<&str>) -> &'a str {
-    let below_stage = || path.strip_prefix('/')?.strip_prefix(stage?).filter(|rest| rest.starts_with(API_PREFIX));
+    let is_route = |rest: &&str| rest.starts_with(API_PREFIX) || *rest == HEALTH_PATH;
+    let below_stage = || path.strip_prefix('/')?.strip_prefix(stage?).filter(is_route);
     if let Some(rest) = below_stage() {
         return rest;
     }
@@ -131,8 +139,9 @@ fn encoded(path: &str, is_decoded: bool) -> String {
     utf8_percent_encode(path, if is_decoded { NOT_IN_PATHS } else { BUT_PERCENT }).to_string()
 }
 
-fn build_query(parameters: BTreeMap<String, Vec<String>>) -> String {
-    let encoded = |text: &str| utf8_percent_encode(text, RESERVED).to_string();
+fn build_query(parameters: BTreeMap<String, Vec<String>>, is_decoded: bool) -> String {
+    let encoded =
+        |text: &str| if is_decoded { utf8_percent_encode(text, RESERVED).to_string() } else { text.to_owned() };
     let pair = |name: &String, value: &String| format!("{}={}", encoded(name), encoded(value));
     let pairs = parameters.iter().flat_map(|(name, values)| values.iter().map(move |value| pair(name, value)));
     pairs.collect::<Vec<_>>().join("&")
@@ -199,6 +208,7 @@ mod tests {
         assert_eq!(payload_2("/base/path/v1/data/gset/v1", "$default"), "/v1/data/gset/v1");
         assert_eq!(payload_2("/v1/data/gset/a/v1/b", "$default"), "/v1/data/gset/a/v1/b");
         assert_eq!(payload_2("/other", "prod"), "/other");
+        assert_eq!(payload_2("/prod/healthz", "prod"), "/healthz");
         assert_eq!(payload_2("/v1/data/gset/a b?ü#%x%41", "$default"), "/v1/data/gset/a%20b%3F%C3%BC%23%25x%2541");
     }
 

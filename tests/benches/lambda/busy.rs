@@ -1,0 +1,117 @@
+//! Measures the bill of a function with default settings while another replica takes writes.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use std::{fmt, thread};
+
+use anyhow::{Result, ensure};
+use dayfly_benches::BenchmarkArguments;
+use dayfly_conformance::http::TestRequest;
+use dayfly_tests::counter::CounterFunction::{Layer, Npm};
+use dayfly_tests::counter::PATH;
+use dayfly_tests::function::{FunctionCode, url_event};
+use dayfly_tests::node::NodeProcess;
+use dayfly_tests::platform::{LambdaPlatform, LambdaPlatformSettings};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+const WRITES_PER_SECOND: [u32; 3] = [0, 6, 100];
+/// The time between a response and the same client's next request.
+const CLIENT_PAUSE: Duration = Duration::from_millis(10);
+/// The time for which an environment is frozen before each request whose bill is measured.
+const FROZEN: Duration = Duration::from_millis(100);
+
+/// The bill of one client's reads.
+#[derive(Debug, Serialize)]
+pub struct BusyBill {
+    host: &'static str,
+    writes_per_second: u32,
+    billed_p50_ms: u64,
+    /// The billed time after the response.
+    beyond_p50_ms: u64,
+    beyond_max_ms: u64,
+    /// The environments that the client has started after sending its requests back to back.
+    environments: usize,
+}
+
+pub fn measure(arguments: &BenchmarkArguments) -> Result<Vec<BusyBill>> {
+    let runs = if arguments.quick { 30 } else { 100 };
+    let get = url_event(&TestRequest { method: "GET".into(), path: PATH.into(), ..TestRequest::default() });
+    let read = json!({"op": "read"});
+    let mut bills = Vec::new();
+    for (host, code, event) in
+        [("function", FunctionCode::default(), &get), ("layer", Layer.code()?, &read), ("npm", Npm.code()?, &read)]
+    {
+        for rate in WRITES_PER_SECOND.into_iter().filter(|_| arguments.is_selected(&format!("lambda/busy/{host}"))) {
+            let (cluster, node) = crate::short::cluster()?;
+            let settings =
+                LambdaPlatformSettings { code: code.clone(), ..LambdaPlatformSettings::for_cluster(&cluster) };
+            let platform = LambdaPlatform::start(settings);
+            bills.push(while_writing(&node, rate, || bill(host, rate, &platform, event, runs))?);
+        }
+    }
+    Ok(bills)
+}
+
+fn while_writing<T>(node: &NodeProcess, rate: u32, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    let (mut client, is_done) = (node.client()?, AtomicBool::new(rate == 0));
+    thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            let mut next = Instant::now();
+            while !is_done.load(Ordering::Relaxed) {
+                client.send("POST", PATH, &[], br#"{"increment":1}"#)?.value()?;
+                next += Duration::from_secs(1) / rate;
+                thread::sleep(next.saturating_duration_since(Instant::now()));
+            }
+            anyhow::Ok(())
+        });
+        let outcome = work();
+        is_done.store(true, Ordering::Relaxed);
+        writer.join().expect("writing does not panic").and(outcome)
+    })
+}
+
+fn bill(host: &'static str, rate: u32, platform: &LambdaPlatform, event: &Value, runs: usize) -> Result<BusyBill> {
+    let invoke = || {
+        let began = Instant::now();
+        let response = platform.invoke(event.clone())?.response()?;
+        ensure!(response["statusCode"] == 200 || response["value"].is_u64(), "{host}: {response}");
+        anyhow::Ok(began.elapsed().as_millis() as u64)
+    };
+    invoke()?;
+    platform.await_idle()?;
+    let (mut billed, mut beyond) = (Vec::new(), Vec::new());
+    for _ in 0..runs {
+        thread::sleep(FROZEN);
+        let before = platform.stats().bill;
+        let response_ms = invoke()?;
+        platform.await_idle()?;
+        let billed_ms = platform.stats().bill.since(&before).billed_ms;
+        billed.push(billed_ms);
+        beyond.push(billed_ms.saturating_sub(response_ms));
+    }
+    for _ in 0..2 * runs {
+        invoke()?;
+        thread::sleep(CLIENT_PAUSE);
+    }
+    billed.sort_unstable();
+    beyond.sort_unstable();
+    Ok(BusyBill {
+        host,
+        writes_per_second: rate,
+        billed_p50_ms: billed[runs / 2],
+        beyond_p50_ms: beyond[runs / 2],
+        beyond_max_ms: beyond[runs - 1],
+        environments: platform.stats().environments.len(),
+    })
+}
+
+impl fmt::Display for BusyBill {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            host, writes_per_second: rate, billed_p50_ms: billed, beyond_p50_ms: p50, beyond_max_ms: max, ..
+        } = self;
+        write!(f, "{host:<8} at {rate:>3} writes a second: billed {billed} ms; ")?;
+        write!(f, "beyond the response p50 {p50} ms, max {max} ms; {} environments", self.environments)
+    }
+}
