@@ -39,11 +39,12 @@ mod code {
     pub const INTERNAL_ERROR: u16 = 541;
 }
 
-/// Returns whether this reply means that the queue already exists with a different type or delivery
-/// limit.
+/// Returns whether this reply means that the queue already exists with a different type, delivery
+/// limit or failover time.
 pub fn is_of_other_type(code: u16, reply_text: &str) -> bool {
     let differs = |argument: &str| reply_text.contains(&format!("inequivalent arg '{argument}'"));
-    code == code::PRECONDITION_FAILED && (differs("x-queue-type") || differs("x-delivery-limit"))
+    let arguments = ["x-queue-type", "x-delivery-limit", "x-consumer-disconnected-timeout"];
+    code == code::PRECONDITION_FAILED && arguments.into_iter().any(differs)
 }
 
 /// If the broker rejected a declaration because a numeric argument differs from that of the

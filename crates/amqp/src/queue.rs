@@ -46,6 +46,11 @@ pub struct Queue {
 const SEGMENTS: u64 = 16;
 const SEGMENT_BYTES: (u64, u64) = (1 << 20, 500 << 20);
 
+/// From 4.3, RabbitMQ keeps a quorum queue's consumer active for a minute after its node is lost.
+/// Writes and fresh reads would wait that long for another combiner.
+const FAILOVER: (&str, Argument) = ("x-consumer-disconnected-timeout", Argument::Number(1000));
+const SINGLE_CONSUMER: (&str, Argument) = ("x-single-active-consumer", Argument::Flag(true));
+
 impl Queue {
     /// Returns the queues that all replicas share: the request queue (`anyone`), the queue of
     /// deltas to merge (`combiner`) and, if enabled, the broker log. The exchange must be declared
@@ -56,7 +61,7 @@ impl Queue {
         };
         let anyone = bounded(bounds.anyone_bytes);
         let mut combiner = bounded(bounds.combiner_bytes);
-        combiner.push(("x-single-active-consumer", Argument::Flag(true)));
+        combiner.push(SINGLE_CONSUMER);
         let mut queues = vec![
             Self {
                 name: names.anyone.clone(),
@@ -98,8 +103,8 @@ impl Queue {
     }
 
     /// Returns the argument lists to try in order. The first one creates the queue as configured.
-    /// The others match a queue that already exists with another type or delivery limit, and are
-    /// tried while the broker [rejects the declaration for that reason](crate::is_of_other_type).
+    /// The others match a queue that already exists with another type, delivery limit or
+    /// failover time, and are tried while the broker [rejects the declaration for that reason](crate::is_of_other_type).
     ///
     /// `unlimited` is the result of [`DeliveryLimit::unlimited_on`] for this broker.
     pub fn ways(&self, unlimited: DeliveryLimit) -> Vec<Arguments> {
@@ -107,24 +112,25 @@ impl Queue {
         // Earlier Dayfly versions declared queues without `x-queue-type`, which selects the vhost's
         // default type. This variant matches the queues that they created.
         let untyped = self.arguments.clone();
-        let (quorum, limited) = (self.quorum_arguments(unlimited), self.quorum_arguments(unlimited.other()));
+        let quorum = [self.quorum_ways(unlimited), self.quorum_ways(unlimited.other())].concat();
         match self.queue_type {
             None => vec![untyped],
-            Some(QueueType::Classic) => vec![classic, untyped, quorum, limited],
-            Some(QueueType::Quorum) => vec![quorum, limited, untyped, classic],
+            Some(QueueType::Classic) => [vec![classic, untyped], quorum].concat(),
+            Some(QueueType::Quorum) => [quorum, vec![untyped, classic]].concat(),
         }
     }
 
-    /// Returns the arguments that declare this queue as a quorum queue with the given delivery
-    /// limit.
-    pub fn quorum_arguments(&self, limit: DeliveryLimit) -> Arguments {
+    /// Returns the argument lists that match this queue as a quorum queue with the given delivery
+    /// limit. The first is the one for a new queue.
+    pub fn quorum_ways(&self, limit: DeliveryLimit) -> Vec<Arguments> {
         let mut arguments = self.arguments.clone();
         arguments.push(("x-queue-type", Argument::Word("quorum")));
         match limit {
             DeliveryLimit::Unset => {}
             DeliveryLimit::MinusOne => arguments.push(("x-delivery-limit", Argument::NoLimit)),
         }
-        arguments
+        let with_failover = arguments.contains(&SINGLE_CONSUMER).then(|| [&arguments[..], &[FAILOVER]].concat());
+        with_failover.into_iter().chain([arguments]).collect()
     }
 
     /// Returns the consumer arguments for an inbox, which give a newer connection priority over an
@@ -180,6 +186,19 @@ mod tests {
         assert!(ways[0].iter().all(|(name, _)| *name != "x-delivery-limit"), "{ways:?}");
         ways.swap(0, 1);
         assert_eq!(ways, inbox.ways(DeliveryLimit::MinusOne));
+    }
+
+    #[test]
+    fn quorum_combiner_fails_over_quickly_unless_it_exists_without_that() {
+        let names = Names::new("c").expect("the name is valid");
+        let shared = Queue::shared(&names, &Bounds { queue_type: QueueType::Quorum, ..Bounds::default() });
+        let has_failover = |queue: &Queue| -> Vec<bool> {
+            queue.ways(DeliveryLimit::MinusOne).iter().map(|way| way.contains(&FAILOVER)).collect()
+        };
+        assert_eq!(has_failover(&shared[0]), [false; 4]);
+        assert_eq!(has_failover(&shared[1]), [true, false, true, false, false, false]);
+        let reply = format!("PRECONDITION_FAILED - inequivalent arg '{}' for queue 'q' in vhost '/'", FAILOVER.0);
+        assert!(crate::is_of_other_type(406, &reply));
     }
 
     #[test]

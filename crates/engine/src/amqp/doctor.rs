@@ -269,7 +269,12 @@ pub(super) async fn exchange(connection: &Connection, name: &str) -> Result<Foun
 /// Returns whether an existing queue is a quorum queue with this delivery limit. AMQP cannot read a
 /// queue's arguments, so this redeclares the queue, which succeeds only if they match.
 async fn has_delivery_limit(connection: &Connection, queue: &Queue, limit: DeliveryLimit) -> Result<bool, BrokerError> {
-    Ok(queue.queue_type.is_some() && redeclare(connection, &queue.name, queue.quorum_arguments(limit)).await?.is_ok())
+    for arguments in queue.quorum_ways(limit).into_iter().filter(|_| queue.queue_type.is_some()) {
+        if redeclare(connection, &queue.name, arguments).await?.is_ok() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Checks the type of an existing queue by redeclaring it.
@@ -278,6 +283,9 @@ async fn flaw_of(
     queue: &Queue,
     unlimited: DeliveryLimit,
 ) -> Result<Option<Flaw>, BrokerError> {
+    if queue.queue_type == Some(QueueType::Quorum) && has_delivery_limit(connection, queue, unlimited).await? {
+        return Ok(None);
+    }
     let declared = redeclare(connection, &queue.name, queue.ways(unlimited).swap_remove(0)).await?;
     // Report only a type mismatch. The permission checks cover missing permissions, and a starting
     // replica reports any other mismatched argument.
@@ -413,7 +421,7 @@ async fn overflow(connection: &Connection, names: &Names, limit: DeliveryLimit) 
     let inbox = Queue::inbox(names, &format!("doctor-{random:016x}"), &bounds, TEMPORARY_MS);
     let name = inbox.name.as_str();
     let is_rejected = async |channel: &Channel| {
-        try_declare(channel, name, table(&inbox.quorum_arguments(limit))).await?;
+        try_declare(channel, name, table(&inbox.quorum_ways(limit)[0])).await?;
         channel.confirm_select(ConfirmSelectOptions::default()).await?;
         let mut is_rejected = false;
         for _ in 0..OVERFLOW_MESSAGES {
