@@ -86,10 +86,10 @@ export class Dayfly {
    * included by default only if there is no prefix.
    */
   export(filter?: { prefix?: string; definitions?: boolean }, options?: CallOptions): AsyncGenerator<string, void>;
-  /** Sets each item in the lines of an export to its exported state. Safe to repeat after a failure. */
+  /** Checks the lines of an export, and then sets each item to its exported state. Safe to repeat. */
   import(
     lines: Iterable<string> | AsyncIterable<string>,
-    options?: CallOptions & { dryRun?: boolean },
+    options?: ImportOptions,
   ): Promise<{ imported: number; expired: number }>;
   /** Makes one server save its data, including this session's writes. Returns the saved replicas' names. */
   save(options?: CallOptions): Promise<string[]>;
@@ -421,6 +421,17 @@ export interface TriggerStatus {
   error?: string;
   /** The definition in the JSON format of the HTTP API. */
   definition: { [name: string]: Json };
+}
+
+export interface ImportOptions extends CallOptions {
+  /** Checks the lines and that they fit in the store, but writes nothing. */
+  dryRun?: boolean;
+  /** Removes the elements and fields that the lines lack from each key that they name. */
+  replace?: boolean;
+  /** Imports only the keys that start with this text, and no views or triggers. */
+  prefix?: string;
+  /** Accepts lines that lack the first or last line of an export. */
+  partial?: boolean;
 }
 
 /**

@@ -21,10 +21,24 @@ def test_export_is_restored_however_often_it_is_imported(db: Client) -> None:
     assert elements.get() == []
     assert db.import_(io.StringIO(text)) == db.import_(db.export("backup/")) == ImportResult(3001, 0)
     assert (elements.get(), count.get()) == (numbers, 2**63 + 1)
-    with pytest.raises(Refused, match="not JSON"):
-        db.import_(["{"])
+    with pytest.raises(Refused, match="line 2: the line is cut off"):
+        db.import_(["", "{"], partial=True)
     with pytest.raises(TypeError):
         db.import_(text)
+
+
+def test_replace_makes_the_keys_under_a_prefix_equal_to_the_export(db: Client) -> None:
+    sets = [db.orset("replace/a/team"), db.orset("replace/b/team")]
+    for team in sets:
+        team.add(["anna"])
+    lines = list(db.export("replace/"))
+    for team in sets:
+        team.add(["mallory"])
+
+    with pytest.raises(Refused, match="incomplete"):
+        db.import_(lines[:-1], replace=True)
+    assert db.import_(lines, replace=True, prefix="replace/a/") == ImportResult(1, 0)
+    assert [team.get() for team in sets] == [["anna"], ["anna", "mallory"]]
 
 
 def test_saved_write_survives_a_crash(tmp_path: Path) -> None:

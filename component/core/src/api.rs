@@ -16,6 +16,7 @@ mod group_body;
 mod header;
 mod hex;
 mod import;
+mod import_position;
 mod key;
 mod listing;
 mod missing_key;
@@ -55,6 +56,7 @@ pub use gate::{AuthGate, Authorized};
 pub(crate) use header::if_none_match;
 pub(crate) use header::{BrokerNeed, Freshness, ReturnPreference};
 pub(crate) use import::ImportBatch;
+pub(crate) use import_position::ImportPosition;
 pub(crate) use missing_key::explain_missing_key;
 pub(crate) use page::{KeysPage, MembersPage, NamesPage, ValuesPage};
 pub(crate) use read_options::{ReadExtent, ReadOptions, ReadSelection};
@@ -84,8 +86,9 @@ pub(crate) struct ApiCall {
     /// Namespace of the idempotency key, set if the access token has a subject. For a read, a
     /// scope means that the response must not mention keys of other types.
     pub scope: Option<String>,
-    /// The access token's grants to write, if any of them has a quota.
-    pub write_grants: Vec<dayfly_crypto::AccessGrant>,
+    /// For a write, the access token's grants to write, if any of them has a quota. For
+    /// [`CallKind::Grants`], all of its grants.
+    pub grants: Vec<dayfly_crypto::AccessGrant>,
     /// Id of the write's pending request for the right to decrement a bounded counter, from the
     /// `dayfly-lease` header. The host sets the header when it retries the write.
     pub claim: Option<u64>,
@@ -151,6 +154,8 @@ pub(crate) enum CallKind {
     /// Lists view or trigger definitions.
     Definitions(SystemCatalog, NamesPage),
     Status,
+    /// Returns what the request's access token permits.
+    Grants,
     /// Requests that a snapshot be written to the broker log.
     Snapshot,
     OpenApi,
@@ -159,7 +164,7 @@ pub(crate) enum CallKind {
 impl CallKind {
     /// Returns whether the result depends on the data.
     pub fn uses_data(&self) -> bool {
-        !matches!(self, Self::Status | Self::Members(_) | Self::OpenApi | Self::Snapshot)
+        !matches!(self, Self::Status | Self::Members(_) | Self::Grants | Self::OpenApi | Self::Snapshot)
     }
 
     /// Returns whether the call writes data.
@@ -197,7 +202,7 @@ impl WriteResponseKind {
 pub(crate) fn parse(request: &Request) -> Result<ApiCall, RequestError> {
     if let (query, Some(scope)) = scope::split(&request.query) {
         let call = parse_unscoped(&Request { query: query.to_owned(), ..request.clone() })?;
-        return Ok(ApiCall { scope: scope.namespace, write_grants: scope.write_grants, ..call });
+        return Ok(ApiCall { scope: scope.namespace, grants: scope.grants, ..call });
     }
     parse_unscoped(request)
 }
@@ -229,7 +234,7 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
         observed,
         idempotency_key,
         scope: None,
-        write_grants: Vec::new(),
+        grants: Vec::new(),
         claim,
         broker,
         freshness,
@@ -286,7 +291,7 @@ mod tests {
         );
         let batch = r#"[{"type":"gcounter","key":"visits","increment":3}]"#;
         assert_eq!(post("/v1/batch", batch), Ok(increment(WriteResponseKind::Batch(None))));
-        let page = KeysPage { prefix: "a/".into(), after: None, limit: 7, details: false };
+        let page = KeysPage { prefix: "a/".into(), after: None, limit: 7, data_type: None, details: false };
         assert_eq!(get("/v1/keys?prefix=a%2F&limit=7"), Ok(CallKind::Keys(page)));
         let page = MembersPage { after: Some("eu-1".into()), limit: 1000 };
         assert_eq!(get("/v1/members?after=eu-1"), Ok(CallKind::Members(page)));
@@ -461,7 +466,7 @@ mod tests {
             accepts_incomplete: false,
             idempotency_key: None,
             scope: None,
-            write_grants: Vec::new(),
+            grants: Vec::new(),
             kind: CallKind::Status,
         };
         assert_eq!(parse(&request("GET", "/v1/status")), Ok(plain.clone()));

@@ -49,6 +49,9 @@ pub enum BatchLimit {
     /// The number of stored items that one request may visit.
     #[error("the request would scan the same large keys many times; split it into smaller requests")]
     Work,
+    /// An import that replaces keys takes the lines of one export at a time.
+    #[error("to replace keys, send the lines of each export in separate requests")]
+    Exports,
 }
 
 /// The reason why a request was rejected. `docs/reference/http-api.md` lists the error codes.
@@ -87,7 +90,7 @@ pub enum RequestError {
     #[error(
         "unknown path; the API has /v1/data/TYPE/KEY, /v1/data, /v1/read, /v1/watch, /v1/batch, /v1/keys, \
         /v1/group/reads, /v1/group/writes, /v1/views, /v1/triggers, /v1/export, /v1/import, /v1/members, \
-        /v1/status, /v1/usage and /v1/openapi.json"
+        /v1/status, /v1/usage, /v1/grants and /v1/openapi.json"
     )]
     NoSuchPath,
     #[error(
@@ -209,6 +212,8 @@ pub enum RequestError {
     KeysFull,
     #[error("operation {0}: {1}")]
     InBatch(usize, Box<RequestError>),
+    #[error("line {0}: {1}")]
+    InLine(u64, Box<RequestError>),
     #[error("the field {}: {}", quoted(.0), .1)]
     InField(String, Box<RequestError>),
 }
@@ -251,7 +256,7 @@ impl RequestError {
             Self::NotGrouped => (503, "not_grouped"),
             Self::NoRights => (503, "no_rights"),
             Self::StoreFull | Self::AboveStoreShare | Self::KeysFull => (507, "store_full"),
-            Self::InBatch(_, inner) | Self::InField(_, inner) => inner.status_and_code(),
+            Self::InBatch(_, inner) | Self::InLine(_, inner) | Self::InField(_, inner) => inner.status_and_code(),
         }
     }
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import httpx
 
-from ._backup import ImportResult, import_lines, to_flag
+from ._backup import ImportOptions, ImportResult, import_lines, to_flag
 from ._claims import KeyName, listing, reading, writing
 from ._cluster import Cluster, Request, Settings
 from ._collections import KeyInfo, Order, Standing, to_key_info, to_standing
@@ -241,12 +241,20 @@ class _Database(Handles[M]):
         return self._pages(False, request, "lines", str)
 
     @call
-    def import_(self, lines: Iterable[str], *, dry_run: bool = False) -> Plan[ImportResult]:
-        """Sets each item in the lines of an export to its exported state.
+    def import_(
+        self,
+        lines: Iterable[str],
+        *,
+        dry_run: bool = False,
+        replace: bool = False,
+        prefix: str = "",
+        partial: bool = False,
+    ) -> Plan[ImportResult]:
+        """Checks the lines of an export, and then sets each item to its exported state.
 
-        After an error, earlier lines may have been applied, and the call is safe to repeat.
+        The options are those of `dayfly import`. After an error, the call is safe to repeat.
         """
-        return import_lines(self._requester, lines, dry_run)
+        return import_lines(self._requester, lines, ImportOptions(dry_run, replace, prefix, partial))
 
     @call
     def save(self) -> Plan[list[str]]:

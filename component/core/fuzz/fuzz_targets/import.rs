@@ -1,4 +1,4 @@
-//! Fuzzes the parsers for the lines and the cursor of an export. No input may cause a panic, and
+//! Fuzzes the parsers for the lines and the cursors of an export. No input may cause a panic, and
 //! whatever was imported must be exported as valid lines.
 
 #![no_main]
@@ -26,7 +26,9 @@ fuzz_target!(|text: &str| {
         replica.invoke(&Request { method, path, query, body, ..Request::default() }, &mut turn)
     };
     for line in text.lines() {
-        send("POST", "/v1/import", "", &format!("[{}]", json::text(line)));
+        for query in ["whole=true", "replace=true", &format!("whole=true&after={line}")] {
+            send("POST", "/v1/import", query, &format!("[{}]", json::text(line)));
+        }
         send("GET", "/v1/export", &format!("after={line}"), "");
     }
     let export = String::from_utf8(send("GET", "/v1/export", "", "").body).expect("responses are UTF-8");

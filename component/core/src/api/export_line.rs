@@ -48,8 +48,10 @@ impl ExportLine {
     }
 
     pub fn parse(text: &str) -> Result<Self, RequestError> {
-        let raw = serde_json::from_str(text)
-            .map_err(|error| RequestError::BadJson(format!("the line is not JSON at column {}", error.column())))?;
+        let raw = serde_json::from_str(text).map_err(|error| match error.is_eof() {
+            true => RequestError::BadJson("the line is cut off".into()),
+            false => RequestError::BadJson(format!("the line is not JSON at column {}", error.column())),
+        })?;
         // A line wraps a value in one more level than the request that wrote it.
         let members = &mut object(Some(Json::read(raw, NESTING_MAX + 1, PARSED_MAX_BYTES)?), "a line")?;
         let has = |wanted: &str| members.iter().any(|(name, _)| name == wanted);
@@ -67,6 +69,10 @@ impl ExportLine {
             None => return Err(bad_request("a line of an export needs `key`, `view` or `trigger`")),
         };
         reject_unknown_members(members, "this line").map(|()| line)
+    }
+
+    pub fn is_finished_trigger(&self) -> bool {
+        matches!(self, Self::Trigger { run: Some(TriggerRun { is_done: true, .. }), .. })
     }
 
     /// Returns how many writer ids are needed to restore a counter, or 0 for any other line.

@@ -10,13 +10,14 @@ use dayfly_crypto::{
 
 use super::group::{self, Group};
 use super::watch::{self, WatchList};
-use super::{ApiResponse, CallKind, ExportLine, header, parse, scope};
+use super::{ApiResponse, CallKind, ExportLine, ValuesPage, header, parse, scope};
 use crate::effect::Effects;
 use crate::error::{RequestError, quoted};
 use crate::http::{Request, Response};
 use crate::structures::recent::Recent;
 use crate::time::Timestamp;
 use crate::types::collection::is_collection;
+use crate::types::export::ExportPiece;
 use crate::types::operation::Operation;
 use crate::values::cell::DataType;
 
@@ -229,24 +230,28 @@ fn check_rights(claims: &AccessClaims, request: &Request) -> Result<(), RequestE
         Ok(CallKind::ReadMany(keys)) => {
             keys.iter().try_for_each(|(name, data_type)| on_key(reading, name, *data_type, ""))
         }
-        Ok(CallKind::Values(page)) => on_prefix(&page.keys.prefix, page.data_type),
-        Ok(CallKind::Keys(page)) => on_prefix(&page.prefix, None),
+        Ok(CallKind::Keys(page) | CallKind::Values(ValuesPage { keys: page, .. })) => {
+            on_prefix(&page.prefix, page.data_type)
+        }
         Ok(CallKind::Export(query)) => {
             on_prefix(&query.prefix, None)?;
             let hint = " for views and triggers; to export only keys, set definitions=false";
             if query.definitions { as_admin().map_err(|_| missing_right(Right::Admin, hint.into())) } else { Ok(()) }
         }
-        Ok(CallKind::Import(batch)) => batch.lines.iter().try_for_each(|line| match line {
-            ExportLine::Header | ExportLine::End => Ok(()),
-            ExportLine::View { .. } | ExportLine::Trigger { .. } => as_admin(),
-            ExportLine::Piece(piece) => {
-                on_key(Right::Write, &piece.cell.name, piece.cell.key_type, "")?;
-                on_key(Right::Delete, &piece.cell.name, piece.cell.key_type, ", whose value an import replaces")?;
-                // A counter beyond 64 bits creates writer ids, which every replica must keep.
-                let error = |_| missing_right(Right::Admin, " to import a counter beyond 64 bits".into());
-                if line.total_count() > 1 { as_admin().map_err(error) } else { Ok(()) }
-            }
-        }),
+        Ok(CallKind::Import(batch)) => {
+            let check = |line: &ExportLine| match line {
+                ExportLine::Header | ExportLine::End => Ok(()),
+                ExportLine::View { .. } | ExportLine::Trigger { .. } => as_admin(),
+                ExportLine::Piece(ExportPiece { cell, .. }) => {
+                    on_key(Right::Write, &cell.name, cell.key_type, "")?;
+                    on_key(Right::Delete, &cell.name, cell.key_type, ", whose value an import replaces")?;
+                    // A counter beyond 64 bits creates writer ids, which every replica must keep.
+                    let error = |_| missing_right(Right::Admin, " to import a counter beyond 64 bits".into());
+                    if line.total_count() > 1 { as_admin().map_err(error) } else { Ok(()) }
+                }
+            };
+            batch.lines.iter().try_for_each(|line| check(&line.content).map_err(|error| line.error(error)))
+        }
         Ok(CallKind::Usage(query)) => on_prefix(&query.prefix, None),
         Ok(CallKind::Write { operations, response }) => {
             operations.iter().try_for_each(|(name, data_type, operation)| {
@@ -278,7 +283,11 @@ fn check_rights(claims: &AccessClaims, request: &Request) -> Result<(), RequestE
         Ok(CallKind::Watch(_) | CallKind::Group(_)) => {
             Err(RequestError::Forbidden("each watch or call needs its own check".into()))
         }
-        Ok(CallKind::OpenApi) => Ok(()),
+        // The replica takes a request without grants for one that needs no token.
+        Ok(CallKind::Grants) if claims.grants.is_empty() => {
+            Err(RequestError::Forbidden("the token has no rights".into()))
+        }
+        Ok(CallKind::Grants | CallKind::OpenApi) => Ok(()),
         // An unknown path may be one of the host's own routes, so it requires the admin right.
         Ok(
             CallKind::Members(_)

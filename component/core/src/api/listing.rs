@@ -47,10 +47,10 @@ fn cursor(cell: &Cell) -> KeyCursor {
 }
 
 impl ApiResponse {
-    /// Builds one page of the key listing. Without `details`, the cost is proportional to the page
-    /// size, not to the size of the database or of any map.
+    /// Builds one page of the key listing. Without `details` or a type, the cost is proportional to
+    /// the page size, not to the size of the database or of any map.
     pub fn keys(store: &Store, page: &KeysPage) -> Self {
-        let mut rest = keys(store, &page.first_cell(), &page.prefix);
+        let mut rest = keys(store, &page.first_cell(), &page.prefix).filter(|key| page.has_type_of(key));
         let listed: Vec<&Cell> = rest.by_ref().take(page.limit).collect();
         let next = rest.next().and(listed.last()).map(|last| cursor(last).to_text());
         let render =
@@ -61,8 +61,8 @@ impl ApiResponse {
     /// Builds the response to `GET /v1/data`: a page of keys with their values, a count or a
     /// ranking. A value of up to `whole_max_bytes` gets a page to itself if it needs one.
     pub fn values(store: &Store, page: &ValuesPage, whole_max_bytes: usize) -> Self {
-        let ValuesPage { keys: KeysPage { prefix, limit, .. }, data_type, .. } = page;
-        let matches_type = |cell: &&Cell| data_type.is_none_or(|data_type| cell.key_type == data_type);
+        let KeysPage { prefix, limit, .. } = &page.keys;
+        let matches_type = |key: &&Cell| page.keys.has_type_of(key);
         let rest = keys(store, &page.keys.first_cell(), prefix).filter(matches_type);
         if page.count_only {
             return Self::json(200, format!("{{\"count\":{}}}", rest.count()).into_bytes());
@@ -80,7 +80,7 @@ impl ApiResponse {
                 // A key outside `prefix` is not looked up, since the access token may not cover it.
                 let from_name = keys(store, &Cell::of_key(name, DataType::ALL[0]), prefix);
                 let named = from_name.take_while(|key| *key.name == **name).filter(matches_type);
-                let board = format!("keys {:?} {:?}", page.keys, page.data_type);
+                let board = format!("keys {:?}", page.keys);
                 let standing = order.standing((store, &board), scored(store, named), scored(store, rest));
                 return Self::json(200, format!("{{{}}}", standing_members(&standing)).into_bytes());
             }

@@ -18,6 +18,8 @@ pub const TOP: RangeInclusive<usize> = 1..=1000;
 pub struct KeysPage {
     /// Only keys that start with this prefix are listed. May be empty.
     pub prefix: String,
+    /// If set, only keys of this type are listed.
+    pub data_type: Option<DataType>,
     /// The page starts after this key, which does not have to exist.
     pub after: Option<KeyCursor>,
     /// Maximum number of keys on the page, from 1 to 1,000.
@@ -36,26 +38,33 @@ pub struct MembersPage {
 }
 
 impl KeysPage {
-    pub const QUERY: [&str; 4] = ["prefix", "after", "limit", "details"];
+    pub const QUERY: [&str; 5] = ["prefix", "after", "limit", "type", "details"];
 
     /// Parses a query string. An empty `prefix` or `after` is treated as absent.
     pub fn parse(query: &str) -> Result<Self, RequestError> {
-        let [prefix, after, limit, details] = query::parameters(query, Self::QUERY)?;
-        Ok(Self { details: parse_boolean("details", details)?, ..Self::from_parameters(prefix, after, limit)? })
+        let [prefix, after, limit, data_type, details] = query::parameters(query, Self::QUERY)?;
+        let page = Self::from_parameters(prefix, after, limit, data_type)?;
+        Ok(Self { details: parse_boolean("details", details)?, ..page })
     }
 
     fn from_parameters(
         prefix: Option<String>,
         after: Option<String>,
         limit: Option<String>,
+        data_type: Option<String>,
     ) -> Result<Self, RequestError> {
         let after = after.filter(|text| !text.is_empty());
         Ok(Self {
             prefix: prefix.unwrap_or_default(),
             after: after.map(|text| KeyCursor::from_text(&text)).transpose()?,
             limit: parse_integer("limit", limit, 1..=1000, 100)?,
+            data_type: data_type.map(|name| type_of_name(&name)).transpose()?,
             details: false,
         })
+    }
+
+    pub fn has_type_of(&self, key: &Cell) -> bool {
+        self.data_type.is_none_or(|data_type| key.key_type == data_type)
     }
 
     /// Returns the store position at which the scan for this page starts.
@@ -72,8 +81,6 @@ impl KeysPage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValuesPage {
     pub keys: KeysPage,
-    /// If set, only keys of this type are listed.
-    pub data_type: Option<DataType>,
     /// If set, ranks the keys by their numeric values instead of returning a page.
     pub ranking: Option<RankingQuery>,
     /// Whether to return only the number of matching keys.
@@ -93,12 +100,7 @@ impl ValuesPage {
                 "use only one of `count`, `top`, `rank` and pagination (`after`, `limit`)".into(),
             ));
         }
-        Ok(Self {
-            keys: KeysPage::from_parameters(prefix, after, limit)?,
-            data_type: data_type.map(|name| type_of_name(&name)).transpose()?,
-            ranking,
-            count_only,
-        })
+        Ok(Self { keys: KeysPage::from_parameters(prefix, after, limit, data_type)?, ranking, count_only })
     }
 }
 
@@ -213,7 +215,7 @@ mod tests {
 
     #[test]
     fn missing_or_empty_parameters_use_defaults() {
-        let all = KeysPage { prefix: String::new(), after: None, limit: 100, details: false };
+        let all = KeysPage { prefix: String::new(), after: None, limit: 100, data_type: None, details: false };
         assert_eq!(KeysPage::parse(""), Ok(all.clone()));
         assert_eq!(KeysPage::parse("prefix=&after="), Ok(all));
         let all = MembersPage { after: None, limit: 1000 };
@@ -238,7 +240,10 @@ mod tests {
     fn only_valid_key_cursors_are_accepted() {
         let cursor = KeyCursor { name: "a/b é".into(), data_type: DataType::OrSet };
         let page = KeysPage::parse(&format!("prefix=a%2F&after={}&limit=2", cursor.to_text()));
-        assert_eq!(page, Ok(KeysPage { prefix: "a/".into(), after: Some(cursor), limit: 2, details: false }));
+        assert_eq!(
+            page,
+            Ok(KeysPage { prefix: "a/".into(), after: Some(cursor), limit: 2, data_type: None, details: false })
+        );
         let longest = KeyCursor { name: "x".repeat(1024), data_type: DataType::Map };
         assert_eq!(KeyCursor::from_text(&longest.to_text()), Ok(longest.clone()));
         for bad in [
@@ -277,7 +282,7 @@ mod tests {
     fn page_starts_at_prefix_or_after_cursor() {
         let first = |prefix: &str, after: Option<(&str, DataType)>| {
             let after = after.map(|(name, data_type)| KeyCursor { name: name.into(), data_type });
-            KeysPage { prefix: prefix.into(), after, limit: 1, details: false }.first_cell()
+            KeysPage { prefix: prefix.into(), after, limit: 1, data_type: None, details: false }.first_cell()
         };
         assert_eq!(first("p", None), Cell::of_key("p", DataType::GCounter));
         assert_eq!(first("p", Some(("a", DataType::GSet))), Cell::of_key("p", DataType::GCounter));

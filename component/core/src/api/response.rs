@@ -523,7 +523,7 @@ mod tests {
     }
 
     fn first_page(prefix: &str, limit: usize) -> KeysPage {
-        KeysPage { prefix: prefix.to_owned(), after: None, limit, details: false }
+        KeysPage { prefix: prefix.to_owned(), after: None, limit, data_type: None, details: false }
     }
 
     #[test]

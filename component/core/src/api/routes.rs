@@ -17,6 +17,7 @@ use crate::views::query::Query;
 
 /// Path template shared by all single-key routes.
 pub const KEY_PATH: &str = "/v1/data/{type}/{key}";
+pub const GRANTS_PATH: &str = "/v1/grants";
 
 const VIEW_PATH: &str = "/v1/views/{name}";
 const TRIGGER_PATH: &str = "/v1/triggers/{name}";
@@ -73,7 +74,7 @@ const GROUP: ApiRoute = ApiRoute {
     ..WRITE
 };
 
-pub static ROUTES: [ApiRoute; 25] = [
+pub static ROUTES: [ApiRoute; 26] = [
     ApiRoute {
         path: KEY_PATH,
         id: "read_{type}",
@@ -254,6 +255,14 @@ pub static ROUTES: [ApiRoute; 25] = [
         ..WRITE
     },
     STATUS,
+    ApiRoute {
+        path: GRANTS_PATH,
+        id: "grants",
+        summary: "List the grants of the request's access token",
+        response: Some("Grants"),
+        parse: |_, _| Ok(CallKind::Grants),
+        ..STATUS
+    },
     ApiRoute {
         path: "/v1/usage",
         id: "usage",

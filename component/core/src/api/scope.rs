@@ -1,5 +1,5 @@
 //! Passes the scope of a request from the authorization gate to the replica: the namespace of its
-//! idempotency key (a hash of the access token's subject), and the quotas of its writes.
+//! idempotency key (a hash of the access token's subject), and its grants.
 //!
 //! Only the gate sees the access token. Hosts forward the query string that it returns, so the
 //! scope is appended as the last parameter. The gate first removes any scope that the client sent.
@@ -7,9 +7,12 @@
 //! A read has no idempotency key. It gets a fixed scope if its access token is limited to some
 //! types, so that a 404 response does not mention keys of the other types.
 
+use std::collections::BTreeMap;
+
 use dayfly_crypto::{AccessClaims, AccessGrant, Right, fingerprint};
 
-use super::{CallKind, group, header, hex, parse};
+use super::routes::GRANTS_PATH;
+use super::{ApiResponse, CallKind, group, header, hex, parse};
 use crate::http::Request;
 
 const PARAMETER: &str = "dayfly-scope=";
@@ -24,18 +27,28 @@ const SEPARATOR: char = '.';
 pub struct Scope {
     /// See [`super::ApiCall::scope`].
     pub namespace: Option<String>,
-    /// See [`super::ApiCall::write_grants`].
-    pub write_grants: Vec<AccessGrant>,
+    /// See [`super::ApiCall::grants`].
+    pub grants: Vec<AccessGrant>,
 }
 
 impl Scope {
     fn decode(text: &str) -> Option<Self> {
-        let (hash, write_grants) = match text.split_once(SEPARATOR) {
+        let (hash, grants) = match text.split_once(SEPARATOR) {
             Some((hash, grants)) => (hash, serde_json::from_slice(&hex::decode(grants)?).ok()?),
             None => (text, Vec::new()),
         };
         let namespace = (hash.len() == 2 * HASH_BYTES).then(|| hash.to_owned());
-        (namespace.is_some() || hash.is_empty() && !write_grants.is_empty()).then_some(Self { namespace, write_grants })
+        (namespace.is_some() || hash.is_empty() && !grants.is_empty()).then_some(Self { namespace, grants })
+    }
+}
+
+impl ApiResponse {
+    /// Builds the response to `GET /v1/grants`. A request that needs no token has all rights.
+    pub fn grants(mut grants: Vec<AccessGrant>) -> Self {
+        if grants.is_empty() {
+            grants.push(AccessGrant { may: Right::ALL.into(), ..AccessGrant::default() });
+        }
+        Self::serialize(200, &BTreeMap::from([("grants", grants)]))
     }
 }
 
@@ -52,9 +65,8 @@ pub fn attach(request: &mut Request, claims: &AccessClaims) {
         None if must_hide_other_types(request, claims) => hex::encode(&[0; HASH_BYTES]),
         None => String::new(),
     };
-    if request.method == "POST" && claims.grants.iter().any(|grant| claims.quota_of(grant).is_some()) {
-        let with_quota = |grant: &AccessGrant| AccessGrant { quota: claims.quota_of(grant), ..grant.clone() };
-        let grants: Vec<AccessGrant> = claims.grants_of(Right::Write).map(with_quota).collect();
+    let grants = needed_grants(request, claims);
+    if !grants.is_empty() {
         scope.push(SEPARATOR);
         scope += &hex::encode(&serde_json::to_vec(&grants).expect("grants are plain data"));
     }
@@ -63,6 +75,18 @@ pub fn attach(request: &mut Request, claims: &AccessClaims) {
     }
     let separator = if request.query.is_empty() { "" } else { "&" };
     request.query = format!("{}{separator}{PARAMETER}{scope}", request.query);
+}
+
+/// Returns the value of [`super::ApiCall::grants`].
+fn needed_grants(request: &Request, claims: &AccessClaims) -> Vec<AccessGrant> {
+    let with_quota = |grant: &AccessGrant| AccessGrant { quota: claims.quota_of(grant), ..grant.clone() };
+    if request.path == GRANTS_PATH {
+        claims.grants.iter().map(with_quota).collect()
+    } else if request.method == "POST" && claims.grants.iter().any(|grant| claims.quota_of(grant).is_some()) {
+        claims.grants_of(Right::Write).map(with_quota).collect()
+    } else {
+        Vec::new()
+    }
 }
 
 /// Returns whether the request reads a name that the token may not read with every type. Event

@@ -114,7 +114,7 @@ impl Replica {
         call.after = if is_read { shared.after.clone() } else { None };
         call.context = shared.context.clone();
         call.scope = shared.scope.clone();
-        call.write_grants.clone_from(&shared.write_grants);
+        call.grants.clone_from(&shared.grants);
         call.broker = shared.broker;
         call.accepts_incomplete = shared.accepts_incomplete;
         call.response_max_bytes = shared.response_max_bytes.map(|max| max.saturating_sub(used_bytes));

@@ -83,7 +83,7 @@ impl Replica {
                     }
                 }
                 let attempt = (call.observed, key, claim);
-                return self.write(operations, &call.write_grants, (response, max_bytes), call.context, attempt, turn);
+                return self.write(operations, &call.grants, (response, max_bytes), call.context, attempt, turn);
             }
             CallKind::Read { name, data_type, options } => {
                 let response = match self.read(&name, data_type, &options, max_bytes, turn.now) {
@@ -122,7 +122,7 @@ impl Replica {
             CallKind::Export(query) => {
                 self.require_whole_state().map(|()| ApiResponse::export(&self.node.store, &query))?
             }
-            CallKind::Import(batch) => return self.import(&batch, &call.write_grants, call.context, claim, turn),
+            CallKind::Import(batch) => return self.import(&batch, &call.grants, call.context, claim, turn),
             CallKind::Usage(query) => ApiResponse::usage(&self.node.store, &query).with_etag(),
             CallKind::Members(page) => self.list_members(&page, turn.now),
             CallKind::View { name, until } => {
@@ -137,6 +137,7 @@ impl Replica {
                 views::list(&self.node, &self.views, &page).with_etag()
             }
             CallKind::Definitions(_, page) => triggers::list(&self.node, &self.views, &page).with_etag(),
+            CallKind::Grants => ApiResponse::grants(call.grants),
             CallKind::OpenApi => ApiResponse::json(200, openapi::document()).with_etag(),
             CallKind::Status => ApiResponse::status(&self.status(turn)),
             CallKind::Snapshot if self.node.bucket.is_some() => {

@@ -76,7 +76,7 @@ impl WatchScope {
             | CallKind::Snapshot
             | CallKind::Trigger(_)
             | CallKind::Definitions(..) => Self::All,
-            CallKind::Write { .. } | CallKind::OpenApi => Self::Nothing,
+            CallKind::Write { .. } | CallKind::Grants | CallKind::OpenApi => Self::Nothing,
         }
     }
 }

@@ -1,39 +1,21 @@
-//! Reads the lines of an export file in batches, and detects a file that was cut off.
+//! Reads the lines of an export file in batches.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, anyhow, bail, ensure};
-use serde::Deserialize;
-use serde_json::Value;
+use anyhow::{Context, bail};
 
 use crate::Failure;
 use crate::input::{InputLine, LineReader};
 
 const FOREIGN: &str = "the file is not from `dayfly export`; for data from Redis, Workers KV or elsewhere, see docs/guides/moving-data.md";
 
-/// A non-blank line, without its line ending.
+/// A line without its line ending.
 pub struct BackupLine {
-    pub number: u64,
     /// The offset after this line, in UTF-8.
     pub end: u64,
     pub text: String,
-}
-
-/// The members of a line that the command itself needs. The replica checks the rest.
-#[derive(Deserialize)]
-struct LineOutline {
-    dayfly_export: Option<u64>,
-    #[serde(default)]
-    end: bool,
-    state: Option<String>,
-}
-
-impl BackupLine {
-    pub fn is_finished_trigger(&self) -> bool {
-        serde_json::from_str(&self.text).is_ok_and(|it: LineOutline| it.state.as_deref() == Some("done"))
-    }
 }
 
 /// Creates a file with a unique name beside `path`. Only its owner can read it.
@@ -69,52 +51,17 @@ pub fn open(path: &Path) -> anyhow::Result<File> {
 pub fn lines(mut input: impl Read + Seek) -> anyhow::Result<impl Iterator<Item = anyhow::Result<BackupLine>>> {
     input.rewind()?;
     let (mut input, mut end) = (LineReader::new(input)?, 0);
-    let mut next = move || loop {
+    let mut next = move || {
         let Some(InputLine { number, bytes, text }) = input.next()? else { return Ok(None) };
         end += bytes;
-        let text = match text.map(String::from_utf8) {
-            Ok(Ok(text)) => text,
+        match text.map(String::from_utf8) {
+            Ok(Ok(text)) => Ok(Some(BackupLine { end, text })),
             _ if number == 1 => bail!(FOREIGN),
             Ok(Err(_)) => bail!("line {number} is cut off or not UTF-8"),
             Err(reason) => bail!("line {number} is {reason}, so it is not from an export"),
-        };
-        // Each of several concatenated files may begin with a byte-order mark.
-        let text = text.trim_start_matches('\u{feff}').trim();
-        if !text.is_empty() {
-            return Ok(Some(BackupLine { number, end, text: text.to_owned() }));
         }
     };
     Ok(std::iter::from_fn(move || next().transpose()))
-}
-
-/// Returns whether a line could be from an export, although it may be cut off or lack the header.
-fn may_be_exported(line: &str) -> bool {
-    let has_member = |line: Value| ["dayfly_export", "type", "view", "trigger"].iter().any(|it| line.get(it).is_some());
-    serde_json::from_str(line).map_or(line.starts_with(r#"{"dayfly_export"#), has_member)
-}
-
-/// Checks that the lines form one or more whole exports, each from its header to its end marker.
-pub fn check_complete(lines: impl Iterator<Item = anyhow::Result<BackupLine>>) -> anyhow::Result<()> {
-    const HINT: &str = "to import its lines anyway, pass --partial";
-    let (mut is_open, mut is_empty) = (false, true);
-    for line in lines {
-        let BackupLine { number, text, .. } = line?;
-        ensure!(!is_empty || may_be_exported(&text), FOREIGN);
-        let outline: LineOutline = serde_json::from_str(&text).map_err(|error| match error.is_eof() {
-            true => anyhow!("line {number} is cut off, so the export is incomplete"),
-            false => anyhow!("line {number} is not valid in an export (at column {})", error.column()),
-        })?;
-        match (outline.dayfly_export, is_open) {
-            (Some(_), true) => bail!("the export before line {number} is incomplete; {HINT}"),
-            (None, false) => {
-                bail!("line {number} follows no export header; {HINT}. For a file of operations, use `dayfly load`")
-            }
-            _ => (is_open, is_empty) = (!outline.end, false),
-        }
-    }
-    ensure!(!is_empty, "the file is empty");
-    ensure!(!is_open, "the export is incomplete: its last line, {{\"end\":true}}, is missing; {HINT}");
-    Ok(())
 }
 
 /// Passes the lines to `send` in batches of at most `max_bytes`, or of one longer line. The batches
@@ -131,7 +78,7 @@ pub fn in_batches(
             send(&std::mem::take(&mut batch))?;
             bytes = 0;
         }
-        bytes += line.text.len();
+        bytes += line.text.len() + 1;
         batch.push(line);
     }
     if batch.is_empty() { Ok(()) } else { send(&batch) }

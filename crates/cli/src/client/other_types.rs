@@ -22,7 +22,7 @@ const PAGE_KEYS: usize = 1000;
 /// The name and type of a key, as in a listing, an operation or a line of an export.
 #[derive(Debug, Deserialize)]
 pub struct TypedKey {
-    key: String,
+    pub key: String,
     #[serde(rename = "type")]
     type_name: String,
 }

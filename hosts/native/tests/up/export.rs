@@ -69,6 +69,33 @@ fn killed_import_is_repeated_without_doubling_counters_or_firing_triggers() {
 }
 
 #[test]
+fn replace_restores_large_keys_under_a_prefix() {
+    let cluster = UpTestCluster::start(&["--replicas", "3"]);
+    let add = |key: &str, elements: std::ops::Range<u32>| {
+        for part in elements.collect::<Vec<_>>().chunks(2_000) {
+            let batch = json!([{"type": "orset", "key": key, "add": part}]);
+            assert_eq!(cluster.send("POST", "/v1/batch", &batch).status, 200);
+        }
+    };
+    let has_size = |key: &str, size: u32| {
+        cluster.wait_for_response(&format!("/v1/data/orset?key={key}&size=true"), |it| it.json()["size"] == size);
+    };
+    let keys = ["a/1", "a/2", "b"];
+    keys.iter().for_each(|key| add(key, 0..5_000));
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("backup.jsonl");
+    stdout(command(&cluster, &["export", "--fresh", "--output"]).arg(&file));
+    keys.iter().for_each(|key| add(key, 5_000..40_000));
+    keys.iter().for_each(|key| has_size(key, 40_000));
+
+    let summary = stdout(command(&cluster, &["import", "--replace", "--prefix", "a/"]).arg(&file));
+    assert_eq!(summary, "imported 10,000 items, skipped 0 expired\n");
+    for (key, size) in keys.into_iter().zip([5_000, 5_000, 40_000]) {
+        has_size(key, size);
+    }
+}
+
+#[test]
 fn import_checks_the_whole_file_and_the_rights_first() {
     const KEYS: &str = "a:hs256:made-up-secret-for-the-export-test-0123";
     let cluster = UpTestCluster::start(&["--replicas", "1", "--token-keys", KEYS]);
@@ -89,12 +116,13 @@ fn import_checks_the_whole_file_and_the_rights_first() {
         ("SET a 1\n".to_owned(), "moving-data.md"),
         ("[\n  {\"key\": \"a\", \"value\": \"b\"}\n]".to_owned(), "moving-data.md"),
         ("{\"key\":\"a\",\"value\":\"b\"}\n".to_owned(), "moving-data.md"),
-        (format!("{start}{{\"type\":"), "line 1002 is cut off"),
-        (format!("{start}{header}{end}"), "before line 1002"),
-        (format!("{line}{end}"), "dayfly load"),
+        (format!("{start}{{\"type\":"), "line 1002: the line is cut off"),
+        (format!("{start}{header}{end}"), "line 1002: the export before this line is incomplete"),
+        (format!("{line}{end}"), "line 1: no export header"),
+        ("{\"type\":\"gcounter\",\"key\":\"a/c\",\"increment\":1}".to_owned(), "dayfly load"),
         (format!("{}{end}", header.replace('1', "2")), "format version"),
         (format!("{start}{}{end}", line.replace('1', "1.5")), "line 1002: the value of a gcounter"),
-        (format!("{start}{}{end}", line.replace("a/", "b/")), "right write"),
+        (format!("{start}{}{end}", line.replace("a/", "b/")), "line 1002: the token lacks the right write"),
         (format!("{start}{}{end}", line.replace('1', "20000000000000000000")), "right admin"),
         (
             format!("{start}{}\n{end}", json!({"view": "a/v", "definition": {"from": {"prefix": ""}, "steps": []}})),

@@ -69,6 +69,7 @@ impl Generator {
         };
         match path {
             "/v1/export" => format!("{key}-{position}"),
+            "/v1/import" => format!("1-1-{key}"),
             "/v1/keys" | "/v1/data" => key,
             _ => position.to_owned(),
         }
@@ -84,7 +85,9 @@ impl Generator {
             "earlier_bytes" | "limit" | "top" | "until" => &["1", "2"],
             "order" => &["asc", "desc"],
             "contains" => &["[%22a%22]"],
-            "count" | "definitions" | "details" | "dry_run" | "size" | "ttls" => &["true", "false"],
+            "count" | "definitions" | "details" | "dry_run" | "replace" | "size" | "ttls" | "whole" => {
+                &["true", "false"]
+            }
             other => panic!("the parameter {other} of {path} needs a generator"),
         };
         self.pick(options).to_owned()

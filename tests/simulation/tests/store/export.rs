@@ -2,6 +2,7 @@
 
 mod capacity;
 mod cases;
+mod replace;
 mod round_trip;
 
 use dayfly_core::http::{Request, Response};
@@ -40,6 +41,16 @@ impl StoreHarness {
             let Some(next) = page["next"].as_str() else { return lines };
             (after, replica) = (next.to_owned(), 1 - replica);
         }
+    }
+
+    /// Like `import` with `replace`. Takes the position before the lines, and returns the one after.
+    fn replace(&mut self, replica: usize, lines: &[String], after: String) -> String {
+        let path = format!("/v1/import?replace=true&after={after}");
+        let response = self.post(replica, &path, &json!(lines).to_string());
+        if response.status == 413 && lines.len() > 1 {
+            return lines.chunks(lines.len().div_ceil(2)).fold(after, |after, half| self.replace(replica, half, after));
+        }
+        json_of(&response)["next"].as_str().unwrap_or_else(|| panic!("{}", json_of(&response))).to_owned()
     }
 
     /// Imports the lines, halving requests that are too large. Returns the number of expired items.

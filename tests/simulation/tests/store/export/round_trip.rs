@@ -133,6 +133,29 @@ proptest! {
     }
 
     #[test]
+    fn replace_makes_each_key_equal_to_its_export(seed in any::<u64>(), batch in 1..40_usize) {
+        let rng = &mut Rng::new(seed);
+        let (mut source, mut target) = (database_with_ordered_ttls(rng), random_database(rng));
+        target.advance(source.now() - target.now());
+        let (lines, mut after) = (source.export(), String::new());
+        for part in lines.chunks(batch) {
+            if pick(rng, &[true, false]) {
+                // The response is lost, and the request is repeated at the other replica.
+                target.replace(1, part, after.clone());
+            }
+            after = target.replace(0, part, after);
+        }
+        let key_of = |line: &String| {
+            let line: serde_json::Value = serde_json::from_str(line).unwrap();
+            [line["type"].clone(), line["key"].clone()]
+        };
+        let keys: Vec<_> = lines.iter().map(key_of).collect();
+        let mut restored = target.export();
+        restored.retain(|line| keys.contains(&key_of(line)));
+        prop_assert_eq!(restored, lines);
+    }
+
+    #[test]
     fn damaged_lines_are_rejected_or_give_valid_data(seed in any::<u64>()) {
         let rng = &mut Rng::new(seed);
         let (lines, mut target) = (random_database(rng).export(), StoreHarness::of_two());
