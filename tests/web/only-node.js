@@ -6,10 +6,11 @@ import { execFileSync } from "node:child_process";
 import { cpSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { after, test } from "node:test";
-import { eventually, freePort, start } from "../../clients/js/test/servers.js";
+import { eventually, freePort, serve, start } from "../../clients/js/test/servers.js";
 import { blocks } from "../../hosts/node/test/pages.js";
 import { develop, offline } from "../../hosts/node/test/workers/wrangler.js";
 import { browse, download, restore, ROOT, shows } from "./browser.js";
+import { checkBasicEdits, logIn } from "./console.js";
 
 const scratch = mkdtempSync(`${tmpdir()}/dayfly-only-node-`);
 after(() => rmSync(scratch, { recursive: true }));
@@ -56,8 +57,7 @@ test("a day with only Node", async (t) => {
   const open = await browse(t);
   async function openConsole(address) {
     const page = await open(address);
-    await page.fill("#token", token);
-    await page.press("#token", "Enter");
+    await logIn(page, token);
     return page;
   }
   const [anna, ben] = [await open(`${site.url}/?name=anna`), await open(`${site.url}/?name=<i>ben`)];
@@ -99,6 +99,21 @@ test("a day with only Node", async (t) => {
     await page.getByRole("switch", { name: "sale" }).click();
     await eventually(async () => assert.equal(await page.getByLabel("Rollout of sale").inputValue(), "100"));
     assert.equal(await (await fetch(server.url)).text(), "Everything is half price\n");
+    page.removeAllListeners("dialog");
+    await checkBasicEdits(page);
+  });
+
+  await t.test("the console edits under a mounted handler", async (t) => {
+    const { connect } = await import("../../hosts/node/src/index.js");
+    const db = await connect({ data: ":memory:", tokenKeys: key });
+    t.after(() => db.close());
+    const origin = await serve(t, (request, response) => {
+      // Express removes the path of a mounted handler in the same way.
+      [request.originalUrl, request.url] = [request.url, request.url.replace(/^\/dayfly/, "")];
+      db.handler(request, response);
+    });
+    await checkBasicEdits(await openConsole(`${origin}/dayfly/`));
+    assert.equal(await db.pncounter("basic/count").get(), 5);
   });
 
   assert.deepEqual(open.faults, []);

@@ -3,17 +3,9 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import axe from "axe-core";
 import { Dayfly } from "../../clients/js/src/index.js";
-import { eventually, makeToken, nodes, TOKEN_KEYS, up } from "../../clients/js/test/servers.js";
+import { eventually, up } from "../../clients/js/test/servers.js";
 import { browse, ROOT, shows } from "./browser.js";
-
-async function apply(page, type, key, operation, argument) {
-  await page.fill("#key", key);
-  await page.selectOption("#type", type);
-  await page.selectOption("#operation", operation);
-  if (argument) await page.fill("#argument", argument);
-  await page.press("#key", "Enter");
-  await page.waitForSelector("#done:text('Applied.'), #editor-error:not(:empty)");
-}
+import { addItem, answer, cell, enter, openKey, press, setRegister } from "./console.js";
 
 test("the web console", async (t) => {
   const open = await browse(t);
@@ -41,94 +33,101 @@ test("the web console", async (t) => {
   });
 
   await t.test("changes every type, and keeps every digit", async () => {
-    for (const [types, operation, argument, value = argument] of [
-      ["gcounter", "increment", "18446744073709551615"],
-      ["pncounter lexcounter", "decrement", "2", "-2"],
-      ["bcounter", "increment", "3"],
-      ["bcounter", "decrement", "2", "1"],
-      ["gset orset rwset twopset", "add", "[1,1.0]"],
-      ["orset rwset twopset", "remove", "[1.0]", "[1]"],
-      ["lwwregister ivar maxregister minregister", "set", "0.12345678901234567890123"],
-      ["mvregister", "set", "null", "[null]"],
-      ["ewflag", "enable", "", "true"],
-      ["dwflag", "disable", "", "false"],
-      ["map", "update", '{"a":{"type":"gcounter","increment":1}}', '{"a":{"gcounter":1}}'],
-      ["pair", "snd", '{"type":"gset","add":[1]}', '{"snd":{"gset":[1]}}'],
+    const count = (verb, amount) => () =>
+      page
+        .getByLabel("Amount")
+        .fill(amount)
+        .then(() => press(page, verb));
+    const remove = (name) => () => Promise.all([answer(page, true), press(page, `Remove ${name}`)]);
+    const exact = "0.12345678901234567890123";
+    for (const [types, change, value] of [
+      ["gcounter", count("Increase", "18446744073709551615"), "18446744073709551615"],
+      ["pncounter lexcounter", count("Decrease", "2"), "-2"],
+      ["bcounter", count("Increase", "3"), "3"],
+      ["bcounter", count("Decrease", "2"), "1"],
+      ["gset orset rwset twopset", () => addItem(page, { json: "1" }), "[1]"],
+      ["gset orset rwset twopset", () => addItem(page, { json: "1.0" }), "[1,1.0]"],
+      ["orset rwset twopset", remove("1.0"), "[1]"],
+      ["lwwregister ivar maxregister minregister", () => setRegister(page, exact), exact],
+      ["mvregister", () => setRegister(page, "null"), "[null]"],
+      ["ewflag", () => press(page, "Enable"), "true"],
+      ["dwflag", () => press(page, "Disable"), "false"],
+      ["map", () => addItem(page, { field: "a", type: "gcounter", json: "1" }), '{"a":{"gcounter":1}}'],
+      ["pair", () => addItem(page, { type: "gset", json: "1", ttl: "600" }), '{"fst":{"gset":[1]}}'],
     ]) {
       for (const type of types.split(" ")) {
-        await apply(page, type, "..", operation, argument);
+        await openKey(page, type, "..");
+        await change();
         await shows(page, "#value", value);
       }
     }
-    assert.equal(await db.count({ prefix: ".." }), 17);
+    await eventually(async () => assert.equal(await db.count({ prefix: ".." }), 17));
   });
 
   await t.test("warns of a name that exists with another type, and links to it", async () => {
     await db.dwflag("flags/sale").enable();
     await db.gset("flags/sale-2").add([1]);
-    await apply(page, "ewflag", "flags/sale", "disable");
+    await shows(page, "#flags a", "sale");
+    await openKey(page, "ewflag", "flags/sale");
     await shows(page, "#other-types", /^This name also exists as dwflag\. /);
-    await db.ewflag("flags/sale").delete();
     await page.click("#other-types a");
     await shows(page, "#value", "true");
     await shows(page, "#other-types", "");
   });
 
   await t.test("explains bad input", async () => {
-    await apply(page, "orset", "bad", "add", "anna");
-    await shows(page, "#editor-error", /not valid JSON. Example/);
-    await apply(page, "gcounter", "bad", "increment", "-1");
-    await shows(page, "#editor-error", /operation 0/);
-    await apply(page, "bcounter", "..", "decrement", "2");
-    await shows(page, "#editor-error", /has 1, which is less than 2/);
+    await openKey(page, "orset", "bad");
+    await addItem(page, { json: "anna" });
+    await shows(page, ".add .status", /not valid JSON. Put quotes/);
+    await openKey(page, "bcounter", "..");
+    await enter(page.getByLabel("Amount"), "-1");
+    await shows(page, ".counter .status", "Enter a whole number above 0.");
+    await page.getByLabel("Amount").fill("2");
+    await press(page, "Decrease");
+    await shows(page, ".counter .status", /^Not saved. .*has 1, which is less than 2/);
   });
 
-  await t.test("asks before it unlocks", async () => {
-    const asked = [];
-    page.once("dialog", (dialog) => (asked.push(dialog.message()), dialog.accept()));
-    await apply(page, "bcounter", "..", "unlock");
-    await shows(page, "#done", "Applied.");
-    assert.match(asked.join(), /spent twice/);
-  });
-
-  await t.test("sets and shows an expiry", async () => {
-    await page.fill("#expires", "3600");
-    await apply(page, "gcounter", "brief", "increment", "1");
-    await shows(page, "#live", /^expires .*watching/);
-    await apply(page, "orset", "..", "expire");
-    await shows(page, "#value", "[1]");
-    await shows(page, "#live", /^expires .*watching/);
+  await t.test("offers to unlock a locked amount, and asks first", async () => {
+    // An amount is locked only if a replica dies in the middle of a decrement.
+    await page.route("**/v1/data/bcounter/locked", (route) => route.fulfill({ json: { value: 0, locked: 1 } }));
+    await openKey(page, "bcounter", "locked");
+    const [question] = await Promise.all([answer(page, true), press(page, "Unlock")]);
+    assert.match(question, /spent twice/);
+    await shows(page, ".counter .status", "Saved.");
+    await page.unrouteAll({ behavior: "wait" });
   });
 
   await t.test("paginates", async () => {
     await db.batch(Array.from({ length: 52 }, (_, at) => ({ type: "gcounter", key: `p${at + 10}`, increment: 1 })));
     await page.fill("#prefix", "p");
     await shows(page, "#keys bdi", /^p10.*p59$/);
-    await page.click("#next");
+    await shows(page, "#key-list .position", "Keys 1–50");
+    await press(page, "Next");
     await shows(page, "#keys bdi", "p60|p61");
-    await page.click("#previous");
+    await shows(page, "#key-list .position", "Keys 51–52 of 52");
+    await press(page, "Previous");
     await shows(page, "#keys bdi", /^p10.*p59$/);
   });
 
   await t.test("works by keyboard, and keeps the focus when the list changes", async () => {
-    const press = async (...keys) => {
+    const type = async (...keys) => {
       for (const key of keys) await page.keyboard.press(key);
     };
     await db.gcounter("k2").increment();
     await page.fill("#prefix", "k");
     await shows(page, "#keys bdi", "k2");
-    await press("Tab", "Tab", "Tab");
+    await type("Tab", "Tab", "Tab");
     await db.gcounter("k2").increment();
     await db.gcounter("k1").increment();
     await shows(page, "#keys code", "1|2");
     await shows(page, "#keys bdi", "k1|k2");
-    await press("Enter");
+    await type("Enter");
     await shows(page, "#value", "2");
-    await press(...Array(6).fill("Tab"), "Control+a", "4", "Tab", "Enter");
+    await type(...Array(4).fill("Tab"), "4", "Enter");
     await shows(page, "#value", "6");
-    await shows(page, "#done", "Applied.");
+    await shows(page, ".counter .status", "Saved.");
     page.once("dialog", (dialog) => dialog.accept());
-    await press("Tab", "Enter");
+    await type(...Array(4).fill("Tab"), "Enter");
     await shows(page, "#keys bdi", "k1");
     await shows(page, "#value", "This key does not exist.");
   });
@@ -153,7 +152,7 @@ test("the web console", async (t) => {
     const tab = await open(page.url());
     await shows(tab, "#value", '"first"');
     await tab.goto(`${server.url}/#type=constructor&key=a`);
-    await shows(tab, "#editor-error", /does not name a known type/);
+    await shows(tab, "#editor-note", /does not name a type/);
     await tab.close();
     await page.click("#keys li:last-child a");
     await shows(page, "#value", '"second"');
@@ -187,7 +186,7 @@ test("the web console", async (t) => {
     await page.fill("#prefix", "<");
     await shows(page, "#keys bdi", markup);
     await page.click("#keys a");
-    await shows(page, "#live", "watching");
+    await shows(page, "#value", "1");
     await db.lwwregister(markup).set(markup);
     await shows(page, "#value", JSON.stringify(markup));
     assert.equal(await page.locator("main :is(b, img)").count(), 0);
@@ -208,49 +207,43 @@ test("the web console", async (t) => {
   });
 
   const visit = (type, key) => page.goto(`${server.url}/#${new URLSearchParams({ type, key })}`);
-  const cell = (name) => page.getByLabel(`Value of ${name}`, { exact: true });
-  async function enter(input, text) {
-    await input.fill(text);
-    await input.press("Enter");
-    await page.waitForSelector("#done:text('ed.'), #editor-error:not(:empty)");
-  }
 
   await t.test("edits a set in place, keeps an element's TTL, and pages through a large set", async () => {
     await db.orset("team").add(["anna"], { expiresIn: 3600 });
     const [ttl] = await db.orset("team").ttls();
     await visit("orset", "team");
-    await enter(cell('"anna"'), "ben");
-    await shows(page, "#editor-error", /Put quotes/);
-    await enter(cell('"anna"'), '"ben"');
-    await enter(page.locator("#add-value"), "1.0");
+    await enter(cell(page, '"anna"'), "ben");
+    await shows(page, "#items .status", /Put quotes/);
+    await enter(cell(page, '"anna"'), '"ben"');
+    await shows(page, "#items .status", "Saved.");
+    await addItem(page, { json: "1.0" });
     await shows(page, "#value", '["ben",1.0]');
     await shows(page, "#items time", /^5\dm \d+s$/);
     await eventually(async () => assert.deepEqual(await db.orset("team").ttls(), [{ ...ttl, element: "ben" }]));
     await db.orset("team").delete();
     await shows(page, "#value", "This key is empty or does not exist.");
     await visit("orset", "size/large");
-    await page.click("#next-items");
+    await press(page.locator("#collection"), "Next");
     const { next } = await db.orset("size/large").page();
-    await cell((await db.orset("size/large").page({ after: next })).value[0]).waitFor();
-    assert.equal(await page.locator("#items tr").count(), 100);
+    await cell(page, (await db.orset("size/large").page({ after: next })).value[0]).waitFor();
+    assert.equal(await page.locator("#items li").count(), 100);
   });
 
   await t.test("edits a map in place while others change it", async () => {
     const count = { type: "gcounter", increment: 1 };
     await db.map("edit").update({ n: count, "<b>": { type: "map", update: { on: { type: "ewflag", enable: true } } } });
     await visit("map", "edit");
-    await enter(cell("n"), "0");
-    await shows(page, "#editor-error", "A gcounter cannot decrease.");
-    await cell("n").press("Escape");
-    assert.equal(await cell("n").inputValue(), "1");
-    await cell("n").fill("5");
+    await enter(cell(page, "n"), "0");
+    await shows(page, "#items .status", "Not saved. A gcounter cannot decrease.");
+    await cell(page, "n").press("Escape");
+    assert.equal(await cell(page, "n").inputValue(), "1");
+    await cell(page, "n").fill("5");
     await db.map("edit").update({ a: count, n: count });
     await shows(page, "#items bdi", "<b> › on|a|n");
     await page.keyboard.press("Enter");
-    await eventually(async () => assert.equal(await cell("n").inputValue(), "6"));
-    await enter(cell("<b> › on"), "false");
-    await page.fill("#add-field", "__proto__");
-    await enter(page.locator("#add-value"), '"<img src=x>"');
+    await eventually(async () => assert.equal(await cell(page, "n").inputValue(), "6"));
+    await enter(cell(page, "<b> › on"), "false");
+    await addItem(page, { field: "__proto__", json: '"<img src=x>"' });
     page.once("dialog", (dialog) => dialog.accept());
     await page.getByLabel("Remove a", { exact: true }).click();
     const expected = {
@@ -267,6 +260,10 @@ test("the web console", async (t) => {
   await t.test("fits a phone and passes axe's rules, light and dark", async () => {
     await page.setViewportSize({ width: 320, height: 640 });
     assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 320);
+    for (const part of await page.locator("main :is(input, button, #keys code):visible").all()) {
+      const { x, width } = await part.boundingBox();
+      assert.ok(x + width <= 320, await part.evaluate((it) => it.outerHTML));
+    }
     await page.evaluate(axe.source);
     for (const colorScheme of ["light", "dark"]) {
       await page.emulateMedia({ colorScheme });
@@ -280,26 +277,8 @@ test("the web console", async (t) => {
 
   await t.test("reports that its server is unreachable", async () => {
     await server.kill();
-    await shows(page, "#warnings", /out of date/);
+    await shows(page, "#connection", /out of date/);
     await page.close();
-  });
-
-  await t.test("of a node asks for a token, and does what the token permits", async (t) => {
-    const [first] = await nodes(t, 2, "--token-keys", TOKEN_KEYS);
-    const page = await open(first.url);
-    const logIn = (token) => page.fill("#token", token).then(() => page.press("#token", "Enter"));
-    await logIn("wrong");
-    await shows(page, "#login-error", /token/);
-    await logIn(makeToken("--may", "read,write", "--prefix", "mine"));
-    await shows(page, "#warnings", /hidden: .*lacks the right admin/);
-    await shows(page, "#triggers-note", /lacks the right admin/);
-    await apply(page, "gcounter", "mine", "increment", "7");
-    await shows(page, "#value", "7");
-    await page.click("#forget");
-    await logIn(makeToken("--may", "read,admin"));
-    await shows(page, "#keys bdi", "mine");
-    await shows(page, "#traffic", /Broker frames[\d.]+\/s[1-9]/);
-    await shows(page, "#agreement", "2 of 2 awake members agree");
   });
 
   assert.deepEqual(open.faults, []);

@@ -34,7 +34,7 @@ test("screenshot", async (t) => {
     await db.gcounter("visits").increment();
     await sleep(30 + 20 * Math.sin(step / 40));
   }
-  await shows(page, "#live", "watching");
+  await shows(page, "#value", /apples/);
   await page.evaluate(() => scrollTo(0, 0));
   await page.screenshot({ path: `${ROOT}/docs/guides/console.png` });
 });

@@ -5,6 +5,7 @@ import { test } from "node:test";
 import { Dayfly } from "../../clients/js/src/index.js";
 import { eventually, up } from "../../clients/js/test/servers.js";
 import { browse, shows } from "./browser.js";
+import { press, setRegister, setTtl } from "./console.js";
 
 test("finding and editing keys", async (t) => {
   const [open, { url }] = await Promise.all([browse(t), up(t, "--replicas", "1")]);
@@ -37,20 +38,29 @@ test("finding and editing keys", async (t) => {
         if (names.length === 50) names.forEach((name) => seen.add(name));
         assert.equal(seen.size, count);
       });
-      if (count < 150) await page.click("#next");
+      if (count < 150) await press(page, "Next");
     }
-    assert(await page.isDisabled("#next"));
+    await shows(page, "#key-list .position", "Keys 101–150 of 150");
+  });
+
+  await t.test("shows that a search is running", async () => {
+    let release;
+    const released = new Promise((resolve) => (release = resolve));
+    await page.route("**/v1/keys?*", (route) => released.then(() => route.continue()));
+    await page.fill("#search", "nothing");
+    await shows(page, "#keys-note", "Searching…");
+    release();
+    await shows(page, "#keys-note", "No key matches.");
+    await page.unrouteAll({ behavior: "wait" });
   });
 
   await t.test("edits a register in place, and saves only valid JSON", async () => {
     await page.goto(`${url}/#type=lwwregister&key=user/999/Cart`);
-    await page.click("#edit");
-    assert.equal(await page.inputValue("#json"), '{"pears":1}');
-    await page.fill("#json", '{"pears":2');
-    await page.click("#save");
-    await shows(page, "#editor-error", /not valid JSON/);
-    await page.fill("#json", '{"pears":2.0}');
-    await page.click("#save");
+    await press(page, "Edit value");
+    assert.equal(await page.inputValue("textarea"), '{"pears":1}');
+    await setRegister(page, '{"pears":2');
+    await shows(page, ".register .status", /not valid JSON/);
+    await setRegister(page, '{"pears":2.0}');
     await shows(page, "#value", '{"pears":2.0}');
     assert((await db.lwwregister("user/999/Cart").read()).expiresAt);
   });
@@ -62,9 +72,8 @@ test("finding and editing keys", async (t) => {
     ]) {
       await page.goto(`${url}/#type=${type}&key=${key}`);
       await shows(page, "#value", `${value}`);
-      await page.fill("#expires", "3600");
-      await page.click("#editor .primary");
-      await shows(page, "#live", /expires in/);
+      await setTtl(page, "3600");
+      await shows(page, "#expiry", /^Expires in/);
       assert.equal(await db[type](key).get(), value);
     }
   });

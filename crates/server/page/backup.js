@@ -1,50 +1,53 @@
-// Downloads and restores the file of `dayfly export`, with the same checks as the commands.
+// Downloads and restores the file of `dayfly export`. The replica checks it.
 
-import { report, strictClient } from "./access.js";
-import { $, element, setText } from "./dom.js";
+import { Control, action, button } from "./control.js";
+import { element } from "./dom.js";
 import { number } from "./format.js";
+import { explain } from "./messages.js";
+
+/**
+ * @typedef {import("./session.js").Session} Session
+ * @typedef {import("./control.js").Status} Status
+ * @typedef {import("../../../clients/js/index.js").Dayfly} Dayfly
+ */
 
 /** How often an export starts again because a trigger wrote during it. */
 const RESTARTS_MAX = 2;
-let restored = () => {};
 
-export const onRestore = (/** @type {() => void} */ callback) => (restored = callback);
-
-$("download").onclick = () => run(download);
-$("restore").onclick = () => $("backup-file").click();
-$("backup-file").onchange = () => {
-  const [file] = $("backup-file").files;
-  $("backup-file").value = "";
-  if (file) run(() => restore(file));
-};
-
-/** @param {() => Promise<string>} job Returns its summary. */
-async function run(job) {
-  $("download").disabled = $("restore").disabled = true;
-  setText("backup-error", "");
-  setText("backup-state", "Working…");
-  try {
-    setText("backup-state", await job());
-  } catch (error) {
-    setText("backup-state", "");
-    report("backup-error", error);
-  } finally {
-    $("download").disabled = $("restore").disabled = false;
+export function mountBackup(/** @type {Session} */ session) {
+  const { $, db, rights } = session;
+  if (!rights.isAdmin || !rights.coversAll("read", "")) return $("backup").remove();
+  const chooser = element("input", { type: "file", hidden: true });
+  const mayRestore = rights.coversAll("write", "") && rights.coversAll("delete", "");
+  const buttons = [
+    button("Download", { id: "download" }),
+    action("Restore…", () => chooser.click(), { id: "restore", hidden: !mayRestore }),
+  ];
+  const { node, status } = new Control("backup", [...buttons, chooser], () => run(() => download(db, status)));
+  async function run(/** @type {() => Promise<unknown>} */ job) {
+    if (status.node.dataset.state === "pending") return;
+    status.show("pending", "Working…");
+    await job().catch((error) => status.show("failed", `${error.summary ?? "The download failed."} ${explain(error)}`));
   }
+  chooser.onchange = () => {
+    const [file] = chooser.files;
+    chooser.value = "";
+    if (file) void run(() => restore(session, status, file));
+  };
+  $("backup").append(node);
 }
 
-async function download() {
-  const lines = await exportLines();
+async function download(/** @type {Dayfly} */ db, /** @type {Status} */ status) {
+  const lines = await exportLines(db);
   const name = `dayfly-${new Date().toISOString().slice(0, 19).replaceAll(":", "")}.jsonl`;
   const href = URL.createObjectURL(new Blob(lines.map((line) => `${line}\n`)));
   element("a", { href, download: name }).click();
   setTimeout(() => URL.revokeObjectURL(href), 60_000);
-  return `Downloaded ${name}.`;
+  status.show("saved", `Downloaded ${name}.`);
 }
 
 /** Triggers are exported last, so one that fires meanwhile would be done without its write. */
-async function exportLines() {
-  const db = strictClient();
+async function exportLines(/** @type {Dayfly} */ db) {
   for (let restarts = 0; restarts <= RESTARTS_MAX; restarts++) {
     const [earlier, lines] = [new Set(), []];
     for await (const trigger of db.triggers()) if (hasWritten(trigger)) earlier.add(trigger.id);
@@ -59,55 +62,27 @@ function hasWritten(/** @type {{state: string, definition: {write?: unknown}}} *
   return state === "done" && definition.write !== undefined;
 }
 
-async function restore(/** @type {File} */ file) {
-  const db = strictClient();
-  const lines = await readExport(file).catch(failWith("Nothing was restored"));
-  const { imported } = await db.import(lines, { dryRun: true }).catch(failWith("Nothing was restored"));
-  const question = `Restore ${number(imported)} items from ${file.name}? They replace current values, and other keys stay.`;
-  if (!confirm(question)) return "";
-  const incomplete = failWith("The restore is incomplete, and is safe to run again");
-  // Otherwise the restored data would fire these triggers again, if they are already defined.
-  await db.import(lines.filter((line) => JSON.parse(line).state === "done")).catch(incomplete);
-  const totals = await db.import(lines).catch(incomplete);
-  restored();
-  return `Restored ${number(totals.imported)} items, and skipped ${number(totals.expired)} expired ones.`;
+async function restore(/** @type {Session} */ { db, changes }, /** @type {Status} */ status, /** @type {File} */ file) {
+  const lines = await readLines(file).catch(failWith("Nothing was restored."));
+  const { imported } = await db.import(lines, { replace: true, dryRun: true }).catch(failWith("Nothing was restored."));
+  const effect = "Each key in the file will equal the backup, and lose what was added since. Other keys stay.";
+  if (!confirm(`Restore ${number(imported)} items from ${file.name}? ${effect}`)) return status.show("", "");
+  await changes.submit(status, `Restore ${file.name}`, async () => {
+    const incomplete = failWith("The restore is incomplete, and is safe to run again.");
+    const totals = await db.import(lines, { ...changes.options, replace: true }).catch(incomplete);
+    return `Restored ${number(totals.imported)} items, and skipped ${number(totals.expired)} expired ones.`;
+  });
 }
 
-function failWith(/** @type {string} */ consequence) {
-  return (/** @type {Error & {code?: string}} */ cause) => {
-    throw Object.assign(new Error(`${consequence}: ${cause.message}`, { cause }), { code: cause.code });
-  };
+function failWith(/** @type {string} */ summary) {
+  return (/** @type {Error} */ error) => Promise.reject(Object.assign(error, { summary }));
 }
 
-/** Returns the lines of a file that holds one or more whole exports. */
-async function readExport(/** @type {File} */ file) {
-  const lines = decode(await file.arrayBuffer())
-    .split("\n")
-    .map((line) => line.trim());
-  const [first, ...rest] = lines.filter(Boolean).map(parseLine);
-  if (first?.dayfly_export === undefined) throw new Error(`${file.name} is not a Dayfly export.`);
-  let isOpen = true;
-  for (const line of rest) {
-    if (!line || isOpen === "dayfly_export" in line) throw new Error(`${file.name} is cut off or damaged.`);
-    isOpen = !line.end;
-  }
-  if (isOpen) throw new Error(`${file.name} is cut off, because its last line is missing.`);
-  return lines.filter(Boolean);
-}
-
-function decode(/** @type {ArrayBuffer} */ bytes) {
+async function readLines(/** @type {File} */ file) {
+  const bytes = await file.arrayBuffer();
   try {
-    return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
+    return new TextDecoder("utf-8", { fatal: true }).decode(bytes).trimEnd().split("\n");
   } catch {
-    throw new Error("the file is not UTF-8 text. If it is compressed, unpack it first.");
-  }
-}
-
-/** Returns undefined for a line that is not a JSON object. */
-function parseLine(/** @type {string} */ line) {
-  try {
-    return line.startsWith("{") ? JSON.parse(line) : undefined;
-  } catch {
-    return undefined;
+    throw new Error("The file is not UTF-8 text. It may be compressed or cut off, or saved as UTF-16.");
   }
 }

@@ -1,74 +1,66 @@
 // The panels that list views and triggers, and show the selected view's result.
 
 import { stringify } from "../client/index.js";
-import { db, report } from "./access.js";
-import { $, element, listItem, setChildren, setText } from "./dom.js";
+import { element, listItem, setChildren, setText } from "./dom.js";
 import { bytes, prettyJson } from "./format.js";
 import { linkTo, onLink } from "./links.js";
 
+/** @typedef {import("./session.js").Session} Session */
+
 const PAGE_ITEMS = 50;
-/** How many items each list shows. Its "Show more" button raises the number. */
-const limits = { views: PAGE_ITEMS, triggers: PAGE_ITEMS };
-/** @type {string | undefined} */
-let selected;
-/** @type {AbortController | undefined} */
-let loading;
 
-for (const list of Object.keys(limits)) {
-  $(`more-${list}`).onclick = () => {
-    limits[list] += PAGE_ITEMS;
-    refreshDefinitions();
-  };
-}
-onLink(({ view }) => {
-  if (!view) return;
-  selected = view;
-  setText("view-title", view);
-  for (const id of ["view-value", "view-state"]) setText(id, "");
-  $("view").hidden = false;
-  $("view-title").focus();
-  refreshDefinitions();
-});
-
-export async function refreshDefinitions() {
-  loading?.abort();
-  const { signal } = (loading = new AbortController());
-  await Promise.all([showList("views", viewItem, signal), showList("triggers", triggerItem, signal), showView(signal)]);
+export function mountDefinitions(/** @type {Session} */ session) {
+  const { $, db } = session;
+  if (!session.rights.isAdmin) return;
+  /** @type {string | undefined} */
+  let selected;
+  async function load(/** @type {AbortSignal} */ signal) {
+    if (!selected) return;
+    const { value, filling } = await db.view(selected).read({ signal });
+    setText($("view-value"), prettyJson(value));
+    setText($("view-state"), filling ? "Still being computed from existing data." : "");
+  }
+  const result = session.poller({ load, error: $("view-error") });
+  const views = mountList(session, "views", (view) => viewItem(view, selected));
+  mountList(session, "triggers", triggerItem);
+  onLink(session.signal, ({ view }) => {
+    if (!view) return;
+    selected = view;
+    setText($("view-title"), view);
+    for (const id of ["view-value", "view-state"]) setText($(id), "");
+    $("view").hidden = false;
+    $("view-title").focus();
+    for (const poller of [result, views]) poller.refresh();
+  });
 }
 
 /**
+ * @param {Session} session
  * @param {"views" | "triggers"} list
  * @param {(item: any) => HTMLElement} render
- * @param {AbortSignal} signal
  */
-async function showList(list, render, signal) {
-  try {
+function mountList(session, list, render) {
+  const { $, db } = session;
+  let limit = PAGE_ITEMS;
+  async function load(/** @type {AbortSignal} */ signal) {
     const items = [];
-    for await (const item of db[list]({}, { signal })) if (items.push(item) > limits[list]) break;
-    setChildren(list, items.slice(0, limits[list]).map(render));
-    setText(`${list}-note`, items.length > 0 ? "" : `No ${list} are defined.`);
-    $(`more-${list}`).hidden = items.length <= limits[list];
-  } catch (error) {
-    if (!signal.aborted) report(`${list}-note`, error);
+    for await (const item of db[list]({}, { signal })) if (items.push(item) > limit) break;
+    setChildren($(list), items.slice(0, limit).map(render));
+    setText($(`${list}-note`), items.length > 0 ? "" : `No ${list} are defined.`);
+    $(`more-${list}`).hidden = items.length <= limit;
   }
+  const poller = session.poller({ load, error: $(`${list}-error`) });
+  $(`more-${list}`).onclick = () => {
+    limit += PAGE_ITEMS;
+    poller.refresh();
+  };
+  $(list).parentElement.hidden = false;
+  poller.refresh();
+  return poller;
 }
 
-/** @param {AbortSignal} signal */
-async function showView(signal) {
-  if (!selected) return;
-  try {
-    const { value, filling } = await db.view(selected).read({ signal });
-    setText("view-value", prettyJson(value));
-    setText("view-state", filling ? "Still being computed from existing data." : "");
-  } catch (error) {
-    if (signal.aborted) return;
-    setText("view-value", "");
-    report("view-state", error);
-  }
-}
-
-/** @param {{view: string, definition: unknown, bytes: number}} item */
-function viewItem({ view, definition, bytes: size }) {
+/** @type {(item: {view: string, definition: unknown, bytes: number}, selected?: string) => HTMLElement} */
+function viewItem({ view, definition, bytes: size }, selected) {
   const link = element("a", { href: linkTo({ view }), ariaCurrent: view === selected }, element("bdi", {}, view));
   const memory = element("span", { className: "muted" }, bytes(size));
   return listItem(view, link, memory, element("code", {}, stringify(definition)));

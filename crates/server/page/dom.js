@@ -1,7 +1,8 @@
 // DOM helpers. Database contents are only ever inserted as text nodes, never as HTML.
 
-export const $ = (id) => document.getElementById(id);
+export const $ = (/** @type {string} */ id) => document.getElementById(id);
 
+/** @type {(tag: string, properties: object, ...children: (Node | string)[]) => any} */
 export function element(tag, properties, ...children) {
   const made = Object.assign(document.createElement(tag), properties);
   made.append(...children);
@@ -9,8 +10,14 @@ export function element(tag, properties, ...children) {
 }
 
 /** Skips unchanged text, to preserve the selection and keep screen readers from repeating it. */
-export function setText(id, text) {
-  if ($(id).textContent !== text) $(id).textContent = text;
+export function setText(/** @type {Element} */ node, /** @type {string} */ text) {
+  if (node.textContent !== text) node.textContent = text;
+}
+
+/** @type {(label: string, choices: string[], chosen?: string) => HTMLSelectElement} */
+export function select(label, choices, chosen) {
+  const options = choices.map((choice) => new Option(choice, choice, choice === chosen, choice === chosen));
+  return element("select", { ariaLabel: label }, ...options);
 }
 
 /**
@@ -28,24 +35,24 @@ export function listItem(identity, ...children) {
 /**
  * Replaces an element's children, reusing unchanged ones so that they keep focus. Children must be
  * distinct.
+ * @type {(parent: Element, children: HTMLElement[]) => Element}
  */
-export function setChildren(id, children) {
-  update($(id), children);
-}
-
-function update(parent, children) {
+export function setChildren(parent, children) {
   const old = [...parent.children];
   const wanted = children.map((child) => {
     const same = child.dataset.identity && old.find((other) => other.dataset.identity === child.dataset.identity);
     if (same) same.ariaCurrent = child.ariaCurrent;
-    return same ? update(same, [...child.children]) : (old.find((other) => other.isEqualNode(child)) ?? child);
+    return same ? setChildren(same, [...child.children]) : (old.find((other) => other.isEqualNode(child)) ?? child);
   });
   return arrange(parent, wanted);
 }
 
 /** Makes `wanted` the children of `parent`, without moving those that are already in order. */
 export function arrange(/** @type {Element} */ parent, /** @type {Element[]} */ wanted) {
+  const focused = document.activeElement;
   for (const child of Array.from(parent.children)) if (!wanted.includes(child)) child.remove();
   wanted.forEach((child, at) => parent.children[at] === child || parent.insertBefore(child, parent.children[at]));
+  // Moving an element takes the focus from it.
+  if (focused !== document.activeElement) focused.focus({ preventScroll: true });
   return parent;
 }

@@ -1,225 +1,132 @@
-// The editor for the selected key.
+// Opens a key by its name or a link. This never writes.
 
-import { parse, stringify } from "../client/index.js";
-import { db, report } from "./access.js";
-import { countdown } from "./countdown.js";
-import { $, setText } from "./dom.js";
-import { prettyJson } from "./format.js";
-import { isCollection, toItems } from "./items.js";
+import { stringify } from "../client/index.js";
+import { element, setText } from "./dom.js";
+import { TYPES } from "./items.js";
+import { KeyPanel } from "./key-panel.js";
 import { linkTo, onLink } from "./links.js";
-import { resetOtherTypes, showOtherTypes } from "./other-types.js";
-import { onSave, resetRegister, showRegister } from "./register.js";
-import { onEdit, resetTable, showTable } from "./table.js";
+import { StoredKey } from "./stored-key.js";
 
-const ELEMENTS = '["anna", "ben"]';
-const SIDE = '{"type": "gcounter", "increment": 1}';
-/** The operations of each type, with an example of the argument if there is one. */
-const TYPES = {
-  gcounter: { increment: "1" },
-  pncounter: { increment: "1", decrement: "1" },
-  bcounter: { increment: "1", decrement: "1", unlock: "" },
-  lexcounter: { increment: "1", decrement: "1" },
-  gset: { add: ELEMENTS },
-  orset: { add: ELEMENTS, remove: ELEMENTS },
-  rwset: { add: ELEMENTS, remove: ELEMENTS },
-  twopset: { add: ELEMENTS, remove: ELEMENTS },
-  lwwregister: { set: '"text"' },
-  mvregister: { set: '"text"' },
-  maxregister: { set: "42" },
-  minregister: { set: "42" },
-  ivar: { set: '"text"' },
-  ewflag: { enable: "", disable: "" },
-  dwflag: { enable: "", disable: "" },
-  map: { update: '{"pears": {"type": "pncounter", "increment": 1}}', remove: '["pears"]' },
-  pair: { fst: SIDE, snd: SIDE },
-};
-export const TYPE_NAMES = Object.keys(TYPES);
 const TYPING_MS = 200;
-const PAGE_ITEMS = 100;
 
-// Kept outside the form, because an input element strips line breaks from a key.
-let current = { type: "gcounter", key: "" };
-let watching, typing, written;
-let writing = false;
-/** Whether the user has picked the operation since selecting the key. */
-let isOperationChosen = false;
-let exists = false;
-/** The start cursor of each page of items up to the current one. */
-let cursors = [];
-let next;
+export class Editor {
+  /** @type {() => void} */
+  onOpen = () => {};
+  #session;
+  #poller;
+  /** Kept outside the form, because an input element strips line breaks from a key. */
+  #current;
+  /** @type {KeyPanel | undefined} */
+  #panel;
+  #typing = 0;
+  /** Whether the type may change to one with which the name exists. */
+  #mayGuessType = false;
+  /** Whether the user has picked the type since typing the name. */
+  #isTypeChosen = false;
 
-offer("type", TYPES);
-offer(
-  "add-type",
-  Object.fromEntries(Object.entries(TYPES).filter(([type]) => !["bcounter", "map", "pair"].includes(type))),
-);
-$("add-type").value = "lwwregister";
-onEdit(write);
-onSave(write);
-showOperations();
-onLink(({ type, key }) => {
-  if (!key) return;
-  if (Object.hasOwn(TYPES, type)) open(type, key);
-  else setText("editor-error", `The link to ${stringify(key)} does not name a known type.`);
-});
-$("previous-items").onclick = () => turnTo(cursors.slice(0, -1));
-$("next-items").onclick = () => next && turnTo([...cursors, next]);
-$("new").onclick = () => open(current.type, "");
-$("key").oninput = () => select(current.type, $("key").value, TYPING_MS);
-$("type").onchange = () => select($("type").value, current.key);
-$("operation").onchange = () => {
-  isOperationChosen = true;
-  showArgument();
-};
-// A flag's operations take no argument, so the default one would be applied along with the TTL.
-$("expires").oninput = () => {
-  if (isOperationChosen || !exists || $("argument").placeholder) return;
-  $("operation").value = "expire";
-  showArgument();
-};
-$("editor").onsubmit = (event) => {
-  event.preventDefault();
-  const warning = "Release the locked amount? If the replica that leased it is still alive, it may be spent twice.";
-  if ($("operation").value !== "unlock" || confirm(warning)) write(() => [operation()], "Applied.");
-};
-$("delete").onclick = () => {
-  if ($("key").reportValidity() && confirm(`Delete the ${current.type} ${stringify(current.key)} on all replicas?`)) {
-    write(() => [{ delete: true }], "Deleted.");
+  constructor(/** @type {import("./session.js").Session} */ session) {
+    const { $, rights } = (this.#session = session);
+    this.#current = { type: rights.readableTypes[0], key: "" };
+    this.#poller = session.poller({ load: (signal) => this.#load(signal), error: $("editor-error") });
+    $("editor").hidden = rights.readableTypes.length === 0;
+    $("type").append(...rights.readableTypes.map((type) => new Option(type)));
+    $("new").hidden = !rights.mayWrite;
+    $("new").onclick = () => this.#open({ key: "" });
+    $("key").oninput = () => this.#select({ ...this.#current, key: $("key").value }, TYPING_MS);
+    $("type").onchange = () => {
+      this.#select({ ...this.#current, type: $("type").value });
+      this.#isTypeChosen = true;
+    };
+    $("open").onreset = (event) => event.preventDefault();
+    $("open").onsubmit = (event) => {
+      event.preventDefault();
+      this.#mayGuessType = !this.#isTypeChosen;
+      this.#poller.refresh();
+    };
   }
-};
 
-export const onWrite = (callback) => (written = callback);
-export const isOpen = (type, key) => type === current.type && key === current.key;
+  start() {
+    const { $, rights, signal } = this.#session;
+    this.#select(this.#current);
+    if (rights.prefixes.length === 0 && rights.keys.length > 0) this.#open({ key: rights.keys[0] });
+    onLink(signal, ({ type, key }, isInitial) => {
+      // The link may be left over from another token.
+      if (!key || (isInitial && rights.typesOfKey("read", key).length === 0)) return;
+      if (type === undefined || rights.readableTypes.includes(type)) return this.#open({ type, key });
+      this.#open({ key: "" });
+      setText($("editor-note"), `The link to ${stringify(key)} does not name a type that you can read.`);
+    });
+  }
 
-function open(type, key) {
-  $("type").value = type;
-  $("key").value = key;
-  $("expires").value = "";
-  select(type, key);
-  $(key ? "editor-title" : "key").focus();
-}
+  isOpen(/** @type {{type: string, key: string}} */ { type, key }) {
+    return type === this.#current.type && key === this.#current.key;
+  }
 
-/** Watches the selected key while the tab is visible. */
-export async function follow() {
-  watching?.abort();
-  const { signal } = (watching = new AbortController());
-  const { type, key } = current;
-  if (!key) return setText("value", "Choose a key, or type the name of a new one.");
-  if (document.hidden) return;
-  const options = { signal, deadlineMs: Infinity };
-  void showOtherTypes(current, signal);
-  try {
-    if (isCollection(type)) {
-      // The client's public methods cannot read a page together with its TTLs.
-      const [handle, query] = [db[type](key), { limit: PAGE_ITEMS, after: cursors.at(-1), ttls: true }];
-      showItems((await handle._ask(query, options)).json ?? {}, "");
-      for await (const body of handle._watch(query, (json) => json ?? {}, options)) showItems(body, "watching");
-    } else {
-      // A key sorts before all longer keys that start with it, so it comes first if it exists.
-      const filter = { type, prefix: key, limit: 1 };
-      show(await db.page(filter, options), "");
-      for await (const page of db.watch(filter, options)) show(page, "watching");
+  #open(/** @type {{type?: string, key: string}} */ { type, key }) {
+    const { $ } = this.#session;
+    $("key").value = key;
+    this.#select({ type: type ?? this.#current.type, key });
+    this.#mayGuessType = type === undefined;
+    $(key ? "editor-title" : "key").focus();
+  }
+
+  /** Replaces the panel at once, so that it never shows another key than the form does. */
+  #select(/** @type {{type: string, key: string}} */ { type, key }, delayMs = 0) {
+    const { $, rights } = this.#session;
+    this.#current = { type, key };
+    this.#mayGuessType = this.#isTypeChosen = false;
+    $("type").value = type;
+    const mayRead = key && rights.typesOfKey("read", key).includes(type);
+    this.#panel?.node.remove();
+    this.#panel = mayRead
+      ? new KeyPanel(new StoredKey(this.#session, type, key), () => this.#poller.refresh())
+      : undefined;
+    $("editor").append(this.#panel?.node ?? "");
+    const note = key ? `Your token does not cover this ${type}.` : "Choose a key, or type the name of a new one.";
+    setText($("editor-note"), mayRead ? "Loading…" : note);
+    setText($("other-types"), "");
+    clearTimeout(this.#typing);
+    this.#typing = setTimeout(() => {
+      history.replaceState(null, "", key ? linkTo(this.#current) : "#");
+      this.#poller.refresh();
+      this.onOpen();
+    }, delayMs);
+  }
+
+  async #load(/** @type {AbortSignal} */ signal) {
+    const [{ $, rights }, current, panel] = [this.#session, this.#current, this.#panel];
+    if (!current.key) return;
+    const types = await this.#existingTypes(current.key, signal);
+    if (current !== this.#current) return;
+    const likely = types.length > 0 ? types : rights.typesOfKey("read", current.key);
+    if (this.#mayGuessType && likely.length > 0 && !likely.includes(current.type)) {
+      return this.#select({ ...current, type: likely[0] });
     }
-  } catch (error) {
-    if (!signal.aborted) report("live", error);
+    this.#mayGuessType = false;
+    this.#showOtherTypes(types.filter((type) => type !== current.type));
+    await panel?.follow(signal, () => {
+      if (panel === this.#panel) for (const id of ["editor-note", "editor-error"]) setText($(id), "");
+    });
   }
-}
 
-function select(type, key, delayMs = 0) {
-  const sameType = type === current.type;
-  current = { type, key };
-  cursors = [];
-  isOperationChosen = exists = false;
-  resetTable(type);
-  resetRegister();
-  resetOtherTypes();
-  if (!sameType) showOperations();
-  for (const id of ["value", "live", "done", "editor-error"]) setText(id, "");
-  watching?.abort();
-  clearTimeout(typing);
-  typing = setTimeout(() => {
-    history.replaceState(null, "", key ? linkTo(current) : "#");
-    follow();
-  }, delayMs);
-}
-
-function show({ values: [first] }, state) {
-  const entry = first?.key === current.key ? first : undefined;
-  const absent = entry ? "This value is larger than 4 MiB. Read it with dayfly get." : "This key does not exist.";
-  setText("value", entry && !entry.too_large ? prettyJson(entry.value) : absent);
-  exists = Boolean(entry);
-  showRegister(current.type, entry?.value);
-  showState(entry?.expires_at, state);
-}
-
-function showItems(/** @type {Record<string, any>} */ body, /** @type {string} */ state) {
-  const items = toItems(current.type, body);
-  next = body.next;
-  showTable(items);
-  $("previous-items").disabled = cursors.length === 0;
-  $("next-items").disabled = !next;
-  $("item-pages").hidden = cursors.length === 0 && !next;
-  const empty = $("item-pages").hidden ? "This key is empty or does not exist." : "This page is empty.";
-  setText("value", items.length > 0 ? prettyJson(body.value) : empty);
-  showState(body.expires_at, state);
-}
-
-function showState(/** @type {number | undefined} */ deadline, /** @type {string} */ state) {
-  $("live").replaceChildren(...(deadline ? ["expires in ", countdown(deadline), state && " · "] : []), state);
-}
-
-function turnTo(/** @type {string[]} */ position) {
-  cursors = position;
-  next = undefined;
-  $("items").closest("div").scrollTop = 0;
-  follow();
-}
-
-/** @type {import("./table.js").Write} */
-async function write(makeOperations, success) {
-  if (writing) return false;
-  writing = true;
-  setText("editor-error", "");
-  setText("done", "Sending…");
-  try {
-    await db.batch(makeOperations().map((part) => ({ ...current, ...part })));
-    setText("done", success);
-    written();
-    follow();
-    return true;
-  } catch (error) {
-    setText("done", "");
-    report("editor-error", error);
-    return false;
-  } finally {
-    writing = false;
+  /** @type {(key: string, signal: AbortSignal) => Promise<string[]>} */
+  async #existingTypes(key, signal) {
+    const { db, rights } = this.#session;
+    if (rights.coversAll("read", key)) {
+      // A listing is sorted by name, so its first page holds every type of the prefix itself.
+      const { keys } = await db.keyPage({ prefix: key, limit: TYPES.length }, { signal });
+      return keys.filter((it) => it.key === key).map(({ type }) => type);
+    }
+    const types = rights.typesOfKey("read", key);
+    const exists = await Promise.all(types.map((type) => new StoredKey(this.#session, type, key).exists({ signal })));
+    return types.filter((_, at) => exists[at]);
   }
-}
 
-function operation() {
-  const { value, placeholder: example } = $("argument");
-  const expiresIn = $("expires").valueAsNumber || undefined;
-  if (expiresIn && example && !value.trim()) return { expire: true, expiresIn };
-  try {
-    const argument = example ? parse(value, { exactNumbers: true }) : true;
-    return { [$("operation").value]: argument, expiresIn };
-  } catch {
-    throw new Error(`The argument is not valid JSON. Example: ${example}`);
+  #showOtherTypes(/** @type {string[]} */ types) {
+    const { type, key } = this.#current;
+    const links = types.flatMap((other) => [" and ", element("a", { href: linkTo({ type: other, key }) }, other)]);
+    const consequence = `. Each type is a separate key, so a change here affects only the ${type}.`;
+    const text = types.length > 0 ? ["This name also exists as ", ...links.slice(1), consequence] : [];
+    this.#session.$("other-types").replaceChildren(...text);
   }
-}
-
-function showOperations() {
-  offer("operation", { ...TYPES[current.type], expire: "" });
-  $("argument").value = "";
-  showArgument();
-}
-
-function showArgument() {
-  $("argument").placeholder = TYPES[current.type][$("operation").value] ?? "";
-  $("expires").required = $("operation").value === "expire";
-  $("argument-label").hidden = !$("argument").placeholder;
-}
-
-function offer(id, choices) {
-  $(id).replaceChildren(...Object.keys(choices).map((name) => new Option(name)));
 }

@@ -1,117 +1,91 @@
-// The feature flags under the providers' default prefix, each with a switch and its rollout.
+// The list of feature flags under the providers' default prefix.
 
 import { FLAG_TYPES } from "../client/flags/flag-rules.js";
-import { stringify } from "../client/index.js";
-import { db, report, strictClient } from "./access.js";
-import { $, arrange, element, setText } from "./dom.js";
-import { percentOf, withPercent } from "./flag-percent.js";
-import { linkTo } from "./links.js";
+import { Control, button, consume, field } from "./control.js";
+import { arrange, setText } from "./dom.js";
+import { FlagRow, PREFIX } from "./flag-row.js";
+import { Notice } from "./messages.js";
+import { Pager } from "./pager.js";
+import { findKeys, matcher } from "./search.js";
 
-/** @typedef {{type: string, key: string, value: any}} Flag */
+/** @typedef {import("./flag-row.js").Flag} Flag */
 
-const PREFIX = "flags/";
-const FLAGS_MAX = 200;
+const PAGE_FLAGS = 50;
 
-/** @type {Map<string, ReturnType<typeof createRow>>} */
-let rows = new Map();
-/** @type {AbortController | undefined} */
-let loading;
-let written = () => {};
+export class FlagList {
+  #session;
+  /** @type {Map<string, FlagRow>} */
+  #rows = new Map();
+  /** @type {Pager<import("./search.js").Position>} */
+  #pager;
 
-export const onFlagWrite = (/** @type {() => void} */ callback) => (written = callback);
+  constructor(/** @type {import("./session.js").Session} */ session) {
+    this.#session = session;
+  }
 
-$("add-flag").onsubmit = async (event) => {
-  event.preventDefault();
-  const key = PREFIX + $("flag-name").value.trim();
-  const isAdded = await write(async () => {
-    const { values } = await strictClient().read(FLAG_TYPES.map((type) => ({ type, key })));
-    if (values.some((value) => value !== undefined)) throw new Error(`${key} already exists.`);
-    await db.lwwregister(key).set(false);
-  });
-  if (isAdded) $("flag-name").value = "";
-};
+  start() {
+    const { $, rights } = this.#session;
+    if (!rights.coversAll("read", PREFIX)) return $("flag-list").remove();
+    const poller = this.#session.poller({ load: (signal) => this.#load(signal), error: $("flags-error") });
+    this.#pager = new Pager("Flags", $("flags"), () => poller.refresh());
+    $("flag-list").append(this.#pager.node);
+    if (rights.coversAll("write", PREFIX)) $("flag-filter").after(this.#addControl());
+    $("flag-filter").oninput = () => {
+      setText($("flags-note"), "Searching…");
+      this.#pager.restart();
+    };
+    poller.refresh();
+  }
 
-export async function refreshFlags() {
-  loading?.abort();
-  const { signal } = (loading = new AbortController());
-  try {
-    const { values, next } = await db.page({ prefix: PREFIX, limit: FLAGS_MAX }, { signal });
-    const previous = rows;
-    rows = new Map();
-    for (const flag of effective(values)) {
-      rows.set(flag.key, previous.get(flag.key) ?? createRow(flag));
-      rows.get(flag.key).show(flag);
-    }
+  #addControl() {
+    const { db, changes } = this.#session;
+    const name = field("Name of a new flag", { id: "flag-name", placeholder: "New flag" });
+    const { node, status } = new Control("add-flag", [name, button("Add flag")], () => {
+      const key = PREFIX + name.value.trim();
+      if (key === PREFIX) throw new Error("Enter the flag's name.");
+      const add = async () => {
+        if ((await this.#read([key], changes.readOptions)).length > 0) throw new Notice(`${key} already exists.`);
+        await db.lwwregister(key).set(false, changes.options);
+      };
+      return consume([name], changes.submit(status, `${key}: add the flag`, add));
+    });
+    return node;
+  }
+
+  async #load(/** @type {AbortSignal} */ signal) {
+    const { $, db } = this.#session;
+    const pattern = $("flag-filter").value;
+    const matchesName = matcher(pattern);
+    const matches = pattern ? (/** @type {string} */ key) => matchesName(key.slice(PREFIX.length)) : undefined;
+    const search = { filter: { prefix: PREFIX }, matches, limit: PAGE_FLAGS };
+    const { keys, next } = await findKeys(db, search, this.#pager.cursor, signal);
+    const flags = await this.#read([...new Set(keys.map(({ key }) => key))], { signal });
+    signal.throwIfAborted();
+    this.#show(flags);
+    this.#pager.show(flags.length, next);
+    setText($("flags-note"), flags.length > 0 ? "" : pattern ? "No flag matches." : "No flags yet.");
+  }
+
+  /**
+   * Of the keys with each name, returns the one that a provider reads.
+   * @type {(names: string[], options: object) => Promise<Flag[]>}
+   */
+  async #read(names, options) {
+    if (names.length === 0) return [];
+    const keys = names.flatMap((key) => FLAG_TYPES.map((type) => ({ type, key })));
+    const { values } = await this.#session.db.read(keys, options);
+    const flags = keys.map((key, at) => ({ ...key, value: values[at] })).filter(({ value }) => value !== undefined);
+    return flags.filter(({ key }, at) => flags[at - 1]?.key !== key);
+  }
+
+  #show(/** @type {Flag[]} */ flags) {
+    const previous = this.#rows;
+    this.#rows = new Map(flags.map(({ key }) => [key, previous.get(key) ?? new FlagRow(this.#session, key)]));
+    for (const flag of flags) this.#rows.get(flag.key).show(flag);
+    for (const [key, row] of previous) if (row.isEdited) this.#rows.set(key, row);
     arrange(
-      $("flags"),
-      Array.from(rows.values(), ({ node }) => node),
+      this.#session.$("flags"),
+      Array.from(this.#rows.values(), ({ node }) => node),
     );
-    setText("flags-note", next ? `Only the first ${FLAGS_MAX} are shown.` : rows.size > 0 ? "" : "No flags yet.");
-  } catch (error) {
-    if (!signal.aborted) report("flags-note", error);
-  }
-}
-
-/** Of the keys with one name, returns the one that a provider reads. */
-function effective(/** @type {Flag[]} */ entries) {
-  const rank = (/** @type {Flag} */ { type }) => FLAG_TYPES.indexOf(type);
-  const flags = entries.filter((entry) => rank(entry) >= 0);
-  return flags.filter((flag) => !flags.some((other) => other.key === flag.key && rank(other) < rank(flag)));
-}
-
-function createRow(/** @type {Flag} */ flag) {
-  const name = flag.key.slice(PREFIX.length);
-  const link = element("a", { title: name }, element("bdi", {}, name));
-  const toggle = element("input", { type: "checkbox", role: "switch", ariaLabel: `Switch ${name}` });
-  const share = element("input", { type: "number", min: 0, max: 100, step: 0.01, required: true });
-  share.ariaLabel = `Rollout of ${name}, in percent`;
-  const [rollout, note] = [element("span", { className: "muted" }, share, " % of users"), element("code", {})];
-  let isEdited = false;
-  async function save(/** @type {number} */ percent) {
-    await write(() => setPercent(flag, percent));
-    isEdited = false;
-    await refreshFlags();
-  }
-  for (const input of [toggle, share]) input.oninput = () => (isEdited = true);
-  toggle.onchange = () => save(toggle.checked ? 100 : 0);
-  share.onchange = () => share.reportValidity() && save(share.valueAsNumber);
-  share.onblur = () => (isEdited &&= share.validity.valid && share.valueAsNumber !== percentOf(flag.value));
-  return {
-    node: element("li", {}, link, note, rollout, toggle),
-    show(/** @type {Flag} */ latest) {
-      flag = latest;
-      const percent = percentOf(flag.value);
-      link.href = linkTo({ type: flag.type, key: flag.key });
-      toggle.hidden = percent === undefined;
-      rollout.hidden = toggle.hidden || flag.type !== "lwwregister";
-      note.textContent = toggle.hidden ? stringify(flag.value) : describeOverrides(flag.value.overrides);
-      if (!isEdited) [toggle.checked, share.value] = [percent > 0, String(percent ?? "")];
-    },
-  };
-}
-
-function describeOverrides(/** @type {object | undefined} */ overrides) {
-  const { length } = Object.keys(overrides ?? {});
-  return length > 0 ? `${length} override${length === 1 ? "" : "s"}` : "";
-}
-
-/** Reads the flag again, so that overrides which were added since the last poll are kept. */
-async function setPercent(/** @type {Flag} */ { type, key }, /** @type {number} */ percent) {
-  const handle = strictClient()[type](key);
-  if (type !== "lwwregister") return percent > 0 ? handle.enable() : handle.disable();
-  const stored = await handle.get();
-  if (percentOf(stored) === undefined) throw new Error(`${key} has changed meanwhile, so nothing was saved.`);
-  await handle.set(withPercent(stored, percent));
-}
-
-async function write(/** @type {() => Promise<unknown>} */ change) {
-  setText("flags-error", "");
-  try {
-    await change();
-    written();
-    return true;
-  } catch (error) {
-    report("flags-error", error);
-    return false;
   }
 }

@@ -3,6 +3,7 @@
 import { stringify } from "../client/index.js";
 
 const SHOWN_CHARS_MAX = 200_000;
+const EXCERPT_CHARS = 60;
 
 export const { format: number } = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 
@@ -10,6 +11,11 @@ export const { format: number } = new Intl.NumberFormat("en", { maximumFractionD
 export function bytes(count) {
   const power = [2 ** 10, 2 ** 20, 2 ** 30].filter((unit) => count >= unit).length;
   return `${number(count / 1024 ** power)} ${["B", "KiB", "MiB", "GiB"][power]}`;
+}
+
+/** Shortens a text for a message. */
+export function excerpt(/** @type {string} */ text) {
+  return text.length > EXCERPT_CHARS ? `${text.slice(0, EXCERPT_CHARS)}…` : text;
 }
 
 /**

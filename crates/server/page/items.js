@@ -1,12 +1,21 @@
-// Splits a set, map or pair into items, and turns an edit of an item into operations.
+// Splits a value into items, and turns an edit of an item into operations.
 
-import { stringify } from "../client/index.js";
+import { isObject } from "../client/api/handles.js";
+import { JsonNumber, stringify } from "../client/index.js";
+import { excerpt } from "./format.js";
 
 /**
- * A set element or a field's value. `path` holds the field names that lead to it.
+ * A set element, or the value of a field or key. `path` holds the field names that lead to it.
  * @typedef {{path: string[], type: string, value?: any, expiresAt?: number}} Item
  */
 
+export const TYPES = [
+  ["gcounter", "pncounter", "bcounter", "lexcounter", "gset", "orset", "rwset", "twopset"],
+  ["lwwregister", "mvregister", "maxregister", "minregister", "ivar", "ewflag", "dwflag", "map", "pair"],
+].flat();
+
+export const isCounter = (/** @type {string} */ type) => type.endsWith("counter");
+export const isFlag = (/** @type {string} */ type) => type.endsWith("flag");
 export const isSet = (/** @type {string} */ type) => type.endsWith("set");
 export const isCollection = (/** @type {string} */ type) => isSet(type) || type === "map" || type === "pair";
 /** Editing a `twopset` would silently lose the element if the new one had ever been removed. */
@@ -16,15 +25,35 @@ export function canRemove(/** @type {string} */ keyType, /** @type {Item} */ { p
   return isSet(type) ? type !== "gset" : keyType === "map" || path.length > 1;
 }
 
-export function identity(/** @type {Item} */ { path, type, value }) {
-  return stringify([path, type]) + (isSet(type) || type === "mvregister" ? stringify(value) : "");
+export const location = (/** @type {Item} */ { path, type }) => stringify([path, type]);
+
+export function identity(/** @type {Item} */ item) {
+  return location(item) + (isSet(item.type) || item.type === "mvregister" ? textOf(item) : "");
+}
+
+/** Returns the item's name for labels and messages, which is empty for the value of a whole key. */
+export function nameOf(/** @type {Item} */ item) {
+  return `${item.path.join(" › ")} ${isSet(item.type) ? excerpt(textOf(item)) : ""}`.trim();
+}
+
+/** Returns the value as JSON that is the same for equal values, or an empty string if there is none. */
+export function textOf(/** @type {{value?: any}} */ { value }) {
+  return value === undefined ? "" : stringify(sorted(value));
+}
+
+/** @type {(value: any) => any} */
+function sorted(value) {
+  if (Array.isArray(value)) return value.map(sorted);
+  if (!isObject(value) || value instanceof JsonNumber) return value;
+  const names = Object.keys(value).sort();
+  return Object.fromEntries(names.map((name) => [name, sorted(value[name])]));
 }
 
 /** @type {(type: string, body: {value?: any, ttls?: any[]}) => Item[]} */
 export function toItems(type, { value, ttls = [] }) {
   const name = ({ path, type }, element) => stringify([path, type]) + (isSet(type) ? stringify(element) : "");
   const deadlines = new Map(ttls.map((ttl) => [name(ttl, ttl.element), ttl.expires_at]));
-  return (value ? flatten([], type, value) : []).map((item) => ({
+  return (value === undefined ? [] : flatten([], type, value)).map((item) => ({
     ...item,
     expiresAt: deadlines.get(name(item, item.value)),
   }));
@@ -42,10 +71,17 @@ function flatten(path, type, value) {
 
 /**
  * Returns the operations that give an item this value. An item without a value is a new one.
- * @type {(keyType: string, item: Item, value: any) => object[]}
+ * @type {(keyType: string, item: Item, value: any, expiresIn?: number) => object[]}
  */
-export function assignment(keyType, item, value) {
-  return changes(item, value).map((change) => nest(keyType, item.path, { type: item.type, ...change }));
+export function assignment(keyType, item, value, expiresIn) {
+  const operations = changes(item, value).map((change) => nest(keyType, item.path, { type: item.type, ...change }));
+  // A write without effect, such as an increment of 0, would set no TTL of its own.
+  return expiresIn ? [...operations, ...expiry(keyType, { ...item, value }, expiresIn)] : operations;
+}
+
+/** @type {(keyType: string, item: Item, expiresIn: number | null) => object[]} */
+export function expiry(keyType, { path, type, value }, expiresIn) {
+  return [nest(keyType, path, { type, expire: isSet(type) ? [value] : true, expiresIn })];
 }
 
 export function removal(/** @type {string} */ keyType, /** @type {Item} */ { path, type, value }) {
@@ -55,19 +91,17 @@ export function removal(/** @type {string} */ keyType, /** @type {Item} */ { pat
 
 function changes(/** @type {Item} */ { type, value: old, expiresAt }, /** @type {any} */ value) {
   if (isSet(type)) return [...(old === undefined ? [] : [{ remove: [old] }]), { add: [value], expiresAt }];
-  if (type.endsWith("flag")) {
+  if (isFlag(type)) {
     if (typeof value !== "boolean") throw new Error("A flag is true or false.");
     return [{ [value ? "enable" : "disable"]: true }];
   }
-  if (type.endsWith("counter")) {
+  if (isCounter(type)) {
     if (!/^-?\d+$/.test(stringify(value))) throw new Error("A counter holds a whole number.");
     const difference = BigInt(stringify(value)) - BigInt(old ?? 0);
     if (difference === 0n && old === undefined) throw new Error("A new counter needs a value other than 0.");
     if (difference < 0 && type === "gcounter") throw new Error("A gcounter cannot decrease.");
     return [difference < 0 ? { decrement: -difference } : { increment: difference }];
   }
-  if (type === "maxregister" && Number(value) < Number(old)) throw new Error("A maxregister cannot decrease.");
-  if (type === "minregister" && Number(value) > Number(old)) throw new Error("A minregister cannot increase.");
   return [{ set: value }];
 }
 

@@ -6,11 +6,12 @@ export const linkTo = (target) => `#${new URLSearchParams(target)}`;
 
 /**
  * Calls `open` with the target of the page's URL, now and whenever the user follows a link.
- * @param {(target: Record<string, string>) => void} open
+ * @param {AbortSignal} signal
+ * @param {(target: Record<string, string>, isInitial: boolean) => void} open
  */
-export function onLink(open) {
-  const notify = () => open(Object.fromEntries(new URLSearchParams(location.hash.slice(1))));
+export function onLink(signal, open) {
+  const target = () => Object.fromEntries(new URLSearchParams(location.hash.slice(1)));
   // Unlike `hashchange`, this event also fires for a link to the current URL.
-  addEventListener("popstate", notify);
-  notify();
+  addEventListener("popstate", () => open(target(), false), { signal });
+  open(target(), true);
 }

@@ -1,68 +1,69 @@
-// Only the selected key uses a stream. Everything else is polled, because a browser allows only six
-// connections per host across all tabs.
+// Asks for an access token if necessary, and shows the panels that it can use. The token is kept in
+// memory only, because another program may later serve the same origin.
 
-import { db, fetchMetrics, onLogin, report } from "./access.js";
-import { onRestore } from "./backup.js";
-import { refreshDefinitions } from "./definitions.js";
+import { mountBackup } from "./backup.js";
+import { dismissChanges } from "./changes.js";
+import { mountCluster } from "./cluster.js";
+import { fetchGrants, isTokenError } from "./connection.js";
+import { mountDefinitions } from "./definitions.js";
 import { $, setText } from "./dom.js";
-import { follow, onWrite } from "./editor.js";
-import { onFlagWrite, refreshFlags } from "./flags.js";
-import { pollKeys, refreshKeys } from "./keys.js";
-import { showMembers } from "./members.js";
-import { parseMetrics, showTraffic } from "./traffic.js";
-import { invalidateTree } from "./tree.js";
+import { Editor } from "./editor.js";
+import { FlagList } from "./flags.js";
+import { KeyList } from "./keys.js";
+import { pause } from "./poller.js";
+import { Session } from "./session.js";
 
-const POLL_MS = 2000;
-let polling;
-
-onLogin(() => {
-  invalidateTree();
-  restart();
+$("forget").onclick = () => location.reload();
+$("login").onsubmit = (event) => {
+  event.preventDefault();
+  const token = $("token").value.trim();
+  $("token").value = "";
+  void run(token);
+};
+document.addEventListener("keydown", ({ key, target }) => {
+  if (key !== "Escape") return;
+  for (const form of target.form ? [target.form] : document.querySelectorAll("form.control")) form.reset();
 });
-for (const subscribe of [onWrite, onFlagWrite, onRestore]) subscribe(showWrite);
-document.addEventListener("visibilitychange", restart);
-restart();
+void run("");
 
-function showWrite() {
-  invalidateTree();
-  refreshKeys();
-  refreshFlags();
-}
-
-async function restart() {
-  polling?.abort();
-  const { signal } = (polling = new AbortController());
-  follow();
-  while (!signal.aborted && !document.hidden && !$("main").hidden) {
-    await Promise.all([pollKeys(), refreshFlags(), refreshDefinitions(), refreshCluster(signal)]);
-    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+/** Shows the panels and checks the connection until the server rejects the token. */
+async function run(/** @type {string} */ token) {
+  $("login").hidden = true;
+  /** @type {Session | undefined} */
+  let session;
+  for (let wasConnected = true; ; await pause()) {
+    try {
+      const grants = await fetchGrants(token);
+      if (grants && !wasConnected) session?.refresh();
+      if (grants) session ??= start(token, grants);
+      wasConnected = Boolean(grants);
+    } catch (error) {
+      if (!isTokenError(error)) throw error;
+      session?.end();
+      return askForToken(error);
+    }
   }
 }
 
-async function refreshCluster(signal) {
-  const onRetry = (error) => setText("warnings", `No response; this page may be out of date. ${error.message}`);
-  try {
-    const status = await db.status({ signal, onRetry });
-    const [members, metric] = await Promise.all([db.members({ signal }), fetchMetrics().then(parseMetrics)]);
-    document.title = `${status.cluster} · Dayfly`;
-    setText("cluster", `cluster ${status.cluster} · served by ${status.name} · version ${status.version}`);
-    setText("warnings", warnings(status, metric).join("\n"));
-    showMembers(members);
-    showTraffic(status, members, metric);
-  } catch (error) {
-    if (signal.aborted) return;
-    if (error.code === "forbidden") setText("warnings", `Members and traffic are hidden: ${error.message}`);
-    else if (error.code === "unreachable" || error.code === "timeout") onRetry(error);
-    else report("warnings", error);
-  }
+/** @type {(token: string, grants: import("./rights.js").Grant[]) => Session} */
+function start(token, grants) {
+  dismissChanges();
+  const session = new Session(token, grants);
+  new FlagList(session).start();
+  mountBackup(session);
+  const editor = new Editor(session);
+  new KeyList(session, editor).start();
+  editor.start();
+  mountDefinitions(session);
+  mountCluster(session);
+  $("forget").hidden = !token;
+  return session;
 }
 
-function warnings(status, metric) {
-  return [
-    !status.complete && "This replica is still bootstrapping, so keys may be missing.",
-    status.unstored && "This replica cannot save checkpoints.",
-    metric?.("connected") === 0 && metric("members", 'state="awake"') > 0 && "Not connected to the broker.",
-    metric?.("blocked") > 0 && "The broker is blocking publishers because it is low on memory or disk space.",
-    ...status.clocks_off.map(({ name, ahead_ms }) => `The clock of ${name} is off by ${ahead_ms} ms.`),
-  ].filter(Boolean);
+function askForToken(/** @type {Error & {code: string}} */ error) {
+  document.title = "Dayfly";
+  setText($("cluster"), "");
+  setText($("login-error"), error.code === "no_token" ? "" : error.message);
+  [$("login").hidden, $("forget").hidden] = [false, true];
+  $("token").focus();
 }

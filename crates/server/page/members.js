@@ -1,17 +1,20 @@
-import { $, element, setChildren, setText } from "./dom.js";
+// The table of members.
+
+import { element, setChildren, setText } from "./dom.js";
 
 const ROWS_MAX = 100;
 const STATES = ["awake", "dormant", "gone"];
 
-export function showMembers(members) {
+/** @type {(session: import("./session.js").Session, members: Record<string, any>[]) => void} */
+export function showMembers({ $ }, members) {
   const awake = members.filter(({ state }) => state === "awake");
   const agreeing = awake.filter(({ agrees }) => agrees).length;
   const cut = members.length > ROWS_MAX ? ` · ${ROWS_MAX} of ${members.length} shown` : "";
-  setText("agreement", `${agreeing} of ${awake.length} awake members agree${cut}`);
+  setText($("agreement"), `${agreeing} of ${awake.length} awake members agree${cut}`);
   // If the list is truncated, show diverged members first. Otherwise keep the row order stable.
   const rank = ({ state, agrees }) => 2 * STATES.indexOf(state) + (cut && agrees === false ? 0 : 1);
   const sorted = members.toSorted((a, b) => rank(a) - rank(b));
-  setChildren("members", sorted.slice(0, ROWS_MAX).map(row));
+  setChildren($("members"), sorted.slice(0, ROWS_MAX).map(row));
   $("membership").hidden = false;
 }
 

@@ -1,62 +1,59 @@
-// Edits the JSON of the selected register in place.
+// Edits the JSON of a register.
 
-import { parse } from "../client/index.js";
-import { $ } from "./dom.js";
+import { Control, action, button } from "./control.js";
+import { element } from "./dom.js";
+import { Draft } from "./draft.js";
 import { layOut } from "./format.js";
+import { toItems } from "./items.js";
 
-const EDITABLE = ["lwwregister", "mvregister", "maxregister", "minregister"];
+const ROWS_MAX = 12;
 
-/** The value that an edit starts from, or undefined if there is none to edit. */
-let shown;
-/** @type {import("./table.js").Write} */
-let write;
+export class RegisterControl {
+  #type;
+  #json = element("textarea", { ariaLabel: "Value, as JSON", placeholder: '"text"', spellcheck: false });
+  #edit = action("Edit value", () => this.#open());
+  #buttons = [button("Save", { className: "primary" }), button("Cancel", { type: "reset" })];
+  #draft;
 
-$("edit").onclick = () => {
-  $("json").value = layOut(shown, "");
-  $("json").rows = Math.min(20, $("json").value.split("\n").length + 1);
-  setEditing(true);
-  $("json").focus();
-};
-$("cancel").onclick = close;
-$("save").onclick = save;
-$("json").onkeydown = (event) => {
-  if (event.key === "Escape") close();
-  if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) save();
-};
+  constructor(/** @type {import("./stored-key.js").StoredKey} */ key) {
+    const save = async () => (await this.#draft.save()) && this.#close();
+    const { node, status } = new Control("register", [this.#edit, this.#json, ...this.#buttons], save);
+    [this.node, this.#type] = [node, key.type];
+    this.#draft = new Draft(key, this.#json, status, (value) => layOut(value, ""));
+    node.onreset = (event) => {
+      event.preventDefault();
+      if (this.#draft.isPinned) this.#close();
+    };
+    this.#json.onkeydown = ({ key, ctrlKey, metaKey }) => {
+      if (key === "Enter" && (ctrlKey || metaKey)) node.requestSubmit();
+    };
+    this.#setEditing(false);
+  }
 
-export const onSave = (/** @type {import("./table.js").Write} */ callback) => (write = callback);
+  show(/** @type {import("./stored-key.js").Body} */ body) {
+    // Of concurrent values, one is edited and then replaces them all.
+    const [item = { path: [], type: this.#type }] = toItems(this.#type, body);
+    this.#draft.show(item);
+    this.#edit.textContent = item.value === undefined ? "Set value" : "Edit value";
+    this.#edit.disabled = this.#type === "ivar" && item.value !== undefined;
+  }
 
-/** Offers to edit this value. An edit in progress is not disturbed. */
-export function showRegister(/** @type {string} */ type, /** @type {any} */ value) {
-  // Of concurrent values, one is edited and then replaces them all.
-  shown = !EDITABLE.includes(type) ? undefined : type === "mvregister" ? value?.[0] : value;
-  setEditing(!$("editing").hidden);
-}
+  #open() {
+    this.#draft.cancel();
+    this.#json.rows = Math.min(ROWS_MAX, this.#json.value.split("\n").length + 1);
+    this.#setEditing(true);
+    this.#json.focus();
+  }
 
-/** Discards an unsaved edit, which belongs to the previous key. */
-export function resetRegister() {
-  shown = undefined;
-  setEditing(false);
-}
+  #close() {
+    const hasFocus = this.node.contains(document.activeElement);
+    this.#setEditing(false);
+    this.#draft.cancel();
+    if (hasFocus) this.#edit.focus();
+  }
 
-function setEditing(/** @type {boolean} */ isEditing) {
-  [$("editing").hidden, $("value").hidden] = [!isEditing, isEditing];
-  $("edit").hidden = isEditing || shown === undefined;
-}
-
-function close() {
-  setEditing(false);
-  $("edit").focus();
-}
-
-async function save() {
-  if (await write(() => [{ set: parseEdit() }], "Saved.")) close();
-}
-
-function parseEdit() {
-  try {
-    return parse($("json").value, { exactNumbers: true });
-  } catch (error) {
-    throw new Error(`The value is not valid JSON, so nothing was saved: ${error.message}`);
+  #setEditing(/** @type {boolean} */ isEditing) {
+    this.#draft.isPinned = this.#edit.hidden = isEditing;
+    for (const part of [this.#json, ...this.#buttons]) part.hidden = !isEditing;
   }
 }

@@ -1,6 +1,4 @@
-// Finds keys by a substring or glob, and by type. The API lists only by prefix, so this scans.
-
-import { db } from "./access.js";
+// Finds keys by a substring or glob. The API lists only by prefix and type, so this scans.
 
 const SCAN_KEYS = 1000;
 /** One page of results scans at most this many pages of keys. */
@@ -8,7 +6,11 @@ const SCAN_PAGES_MAX = 200;
 
 /**
  * @typedef {{after?: string, skip?: number}} Position A cursor, and the matches to skip after it.
- * @typedef {{prefix: string, pattern: string, type: string}} Search
+ *
+ * @typedef {object} Search
+ * @property {{prefix: string, type?: string, details?: boolean}} filter
+ * @property {(name: string) => boolean} [matches]
+ * @property {number} limit
  */
 
 /** Returns a test for key names, which ignores case. With `*` or `?`, the whole name must match. */
@@ -32,21 +34,26 @@ function matchesGlob(/** @type {string[]} */ glob, /** @type {string[]} */ name)
 }
 
 /**
- * Returns up to `limit` matching keys with their details, and the position of the next ones.
+ * Returns up to `limit` matching keys, and the position of the next ones.
+ * @param {import("../../../clients/js/index.js").Dayfly} db
  * @param {Search} search
- * @param {Position} position
- * @param {number} limit
+ * @param {Position | undefined} position
  * @param {AbortSignal} signal
+ * @returns {Promise<{keys: any[], next?: Position}>}
  */
-export async function findKeys({ prefix, pattern, type }, { after, skip = 0 }, limit, signal) {
-  const [keys, matchesName] = [[], matcher(pattern)];
-  const matches = (it) => (!type || it.type === type) && matchesName(it.key);
+export async function findKeys(db, { filter, matches, limit }, { after, skip = 0 } = {}, signal) {
+  if (!matches) {
+    const { keys, next } = await db.keyPage({ ...filter, after, limit }, { signal });
+    return { keys, next: next && { after: next } };
+  }
+  const keys = [];
+  const isMatch = (/** @type {{key: string}} */ { key }) => matches(key);
   for (let count = 0; count < SCAN_PAGES_MAX; count++) {
-    const filter = { prefix, after, limit: SCAN_KEYS };
-    let page = await db.keyPage(filter, { signal });
+    const query = { ...filter, after, limit: SCAN_KEYS };
     // Details cost more than names.
-    if (page.keys.some(matches)) page = await db.keyPage({ ...filter, details: true }, { signal });
-    const [found, room] = [page.keys.filter(matches).slice(skip), limit - keys.length];
+    let page = await db.keyPage({ ...query, details: false }, { signal });
+    if (filter.details && page.keys.some(isMatch)) page = await db.keyPage(query, { signal });
+    const [found, room] = [page.keys.filter(isMatch).slice(skip), limit - keys.length];
     keys.push(...found.slice(0, room));
     if (found.length > room) return { keys, next: { after, skip: skip + room } };
     if (!page.next) return { keys };

@@ -1,3 +1,5 @@
+// The tiles that show the store's size, the traffic and its cost.
+
 import { element, setChildren } from "./dom.js";
 import { bytes, number } from "./format.js";
 
@@ -9,28 +11,52 @@ const DAY_S = 86_400;
 const SAMPLES_MAX = 60;
 const LAMBDA_HOSTS = ["lambda", "layer"];
 
-const rates = [];
-let previous;
+/**
+ * @typedef {(name: string, label?: string) => number} Metric
+ * @typedef {{requests: number, frames: number, frame_bytes: number}} Rates
+ */
 
 /** Returns a function that sums the series of a metric, optionally filtered by a label. */
-export function parseMetrics(text) {
-  if (text === undefined) return undefined;
+export function parseMetrics(/** @type {string} */ text) {
   const series = [...text.matchAll(/^dayfly_(\w+)(.*) (\S+)$/gm)];
   return (name, label = "") =>
     series.reduce((sum, line) => (line[1] === name && line[2].includes(label) ? sum + Number(line[3]) : sum), 0);
 }
 
-export function showTraffic(status, members, metric) {
-  setChildren("traffic", [
-    tile("Stored", bytes(status.store_bytes), `keys: ${number(status.keys)}, entries: ${number(status.entries)}`),
-    ...(status.usage ? [usageTile(status.usage)] : []),
-    ...(metric ? rateTiles(metric) : []),
-    ...costTiles(members, metric?.("killed_total") > 0),
-  ]);
+export class Traffic {
+  #node;
+  /** @type {Rates[]} */
+  #rates = [];
+  /** @type {{metric: Metric, now: number} | undefined} */
+  #previous;
+
+  constructor(/** @type {HTMLElement} */ node) {
+    this.#node = node;
+  }
+
+  /** @type {(status: Record<string, any>, members: {host: string, state: string}[], metric?: Metric) => void} */
+  show(status, members, metric) {
+    if (metric) this.#sample(metric);
+    setChildren(this.#node, [
+      tile("Stored", bytes(status.store_bytes), `keys: ${number(status.keys)}, entries: ${number(status.entries)}`),
+      ...(status.usage ? [usageTile(status.usage)] : []),
+      ...(metric ? rateTiles(this.#rates, metric) : []),
+      ...costTiles(this.#rates, members, metric?.("killed_total") > 0),
+    ]);
+  }
+
+  #sample(/** @type {Metric} */ metric) {
+    const [rates, previous, now] = [this.#rates, this.#previous, performance.now() / 1000];
+    // Totals drop when a replica exits, so clamp rates at zero.
+    const growth = (name) => Math.max(0, metric(`${name}_total`) - previous.metric(`${name}_total`));
+    const rate = (name) => growth(name) / (now - previous.now);
+    if (previous) rates.push({ requests: rate("requests"), frames: rate("frames"), frame_bytes: rate("frame_bytes") });
+    if (rates.length > SAMPLES_MAX) rates.shift();
+    this.#previous = { metric, now };
+  }
 }
 
-function rateTiles(metric) {
-  sample(metric);
+function rateTiles(/** @type {Rates[]} */ rates, /** @type {Metric} */ metric) {
   const history = (name) => rates.map((rate) => rate[name]);
   const rateTile = (title, name, format, note) =>
     tile(title, rates.length > 0 ? `${format(history(name).at(-1))}/s` : "…", note, sparkline(history(name)));
@@ -45,10 +71,11 @@ function rateTiles(metric) {
 /**
  * Prices the members that run on Lambda. With `dayfly up --ephemeral`, all members stand for
  * functions, and this server's requests for their invocations.
+ * @param {Rates[]} rates
  * @param {{host: string, state: string}[]} members
  * @param {boolean} isEphemeral
  */
-function costTiles(members, isEphemeral) {
+function costTiles(rates, members, isEphemeral) {
   const functions = members.filter(
     ({ host, state }) => state !== "gone" && (isEphemeral || LAMBDA_HOSTS.includes(host)),
   );
@@ -60,15 +87,6 @@ function costTiles(members, isEphemeral) {
   const forRequests = isEphemeral ? `${usd(requestsUsd)} for requests` : "without requests";
   const note = `${usd(awakeUsd)} for ${awake} awake at 256\u00a0MB, ${forRequests}`;
   return [tile("Estimated Lambda cost", `${usd(awakeUsd + requestsUsd)}/day`, note)];
-}
-
-function sample(metric) {
-  const now = performance.now() / 1000;
-  // Totals drop when a replica exits, so clamp rates at zero.
-  const rate = (name) => Math.max(0, metric(`${name}_total`) - previous.metric(`${name}_total`)) / (now - previous.now);
-  if (previous) rates.push({ requests: rate("requests"), frames: rate("frames"), frame_bytes: rate("frame_bytes") });
-  if (rates.length > SAMPLES_MAX) rates.shift();
-  previous = { metric, now };
 }
 
 function tile(title, figure, note, chart = "") {

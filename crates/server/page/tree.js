@@ -1,8 +1,8 @@
 // The tree of key prefixes. Only the branches that lead to the selected prefix are open.
 
-import { db } from "./access.js";
-import { $, element, listItem, setChildren } from "./dom.js";
+import { element, listItem, setChildren } from "./dom.js";
 import { number } from "./format.js";
+import { linkTo } from "./links.js";
 
 /** @typedef {{counts: Map<string, number>, skipped: Set<string>, isPartial: boolean, at: number}} Level */
 
@@ -12,24 +12,37 @@ const KEY_BYTES_MAX = 1024;
 const PAGES_MAX = 10;
 const BRANCHES_MAX = 200;
 const RESCAN_MS = 10_000;
-/** @type {Map<string, Level>} */
-let levels = new Map();
 
-export const invalidateTree = () => levels.clear();
+export class PrefixTree {
+  #session;
+  /** @type {Map<string, Level>} */
+  #levels = new Map();
+  /** The session's version when the levels were read. */
+  #version = 0;
 
-export function onBranch(/** @type {(prefix: string) => void} */ select) {
-  $("tree").onclick = ({ target }) => target.closest("button") && select(target.closest("button").value);
-}
-
-export async function refreshTree(/** @type {string} */ selected, /** @type {AbortSignal} */ signal) {
-  const open = new Map();
-  for (let prefix = ""; prefix !== undefined; prefix = branchOf(selected, prefix)) {
-    const known = levels.get(prefix);
-    open.set(prefix, known && performance.now() - known.at < RESCAN_MS ? known : await scan(prefix, signal));
+  constructor(/** @type {import("./session.js").Session} */ session, /** @type {(prefix: string) => void} */ select) {
+    this.#session = session;
+    session.$("tree").onclick = ({ target }) => target.closest("button") && select(target.closest("button").value);
   }
-  if (signal.aborted) return;
-  levels = open;
-  setChildren("tree", [branch("", "All keys", "", selected)]);
+
+  async refresh(/** @type {string} */ selected, /** @type {AbortSignal} */ signal) {
+    const { $, db, rights, version } = this.#session;
+    const levels = new Map();
+    const root = rights.prefixes.find((prefix) => selected.startsWith(prefix));
+    for (let prefix = root; prefix !== undefined; prefix = branchOf(selected, prefix)) {
+      const known = version === this.#version ? this.#levels.get(prefix) : undefined;
+      if (known && performance.now() - known.at < RESCAN_MS) levels.set(prefix, known);
+      // A token for some types can list only one at a time, which would give wrong counts.
+      else if (rights.coversAll("read", prefix)) levels.set(prefix, await scan(db, prefix, signal));
+    }
+    signal.throwIfAborted();
+    [this.#levels, this.#version] = [levels, version];
+    const roots = rights.prefixes.map((prefix) => branch({ levels, selected }, prefix, prefix || "All keys", ""));
+    const keys = rights.keys.map((key) =>
+      listItem(key, element("a", { href: linkTo({ key }) }, element("bdi", {}, key))),
+    );
+    setChildren($("tree"), [...roots, ...keys]);
+  }
 }
 
 /** Returns the child of `parent` that contains the key, if any does. */
@@ -38,15 +51,11 @@ function branchOf(/** @type {string} */ key, /** @type {string} */ parent) {
   return segment ? parent + segment[0] : undefined;
 }
 
-/** @returns {Promise<Level>} */
-async function scan(/** @type {string} */ prefix, /** @type {AbortSignal} */ signal) {
+/** @type {(db: import("../../../clients/js/index.js").Dayfly, prefix: string, signal: AbortSignal) => Promise<Level>} */
+async function scan(db, prefix, signal) {
   const level = { counts: new Map(), skipped: new Set(), isPartial: true, at: performance.now() };
   for (let page = 0, after; page < PAGES_MAX; page++) {
-    const { keys, next } = await db.keyPage({ prefix, after, limit: 1000 }, { signal }).catch((error) => {
-      // A token may cover only a longer prefix.
-      if (error.code === "forbidden") return { keys: [] };
-      throw error;
-    });
+    const { keys, next } = await db.keyPage({ prefix, after, limit: 1000 }, { signal });
     const branches = keys.map(({ key }) => branchOf(key, prefix));
     for (const name of branches.filter(Boolean)) {
       if (!level.counts.has(name) && level.counts.size === BRANCHES_MAX) return level;
@@ -70,8 +79,8 @@ function cursorAfter(/** @type {string} */ prefix, /** @type {string} */ cursor)
   return cursor.slice(0, 4) + Array.from(name, (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
-/** @type {(prefix: string, label: string, count: string, selected: string) => HTMLElement} */
-function branch(prefix, label, count, selected) {
+/** @type {(tree: {levels: Map<string, Level>, selected: string}, prefix: string, label: string, count: string) => HTMLElement} */
+function branch({ levels, selected }, prefix, label, count) {
   const properties = { value: prefix, title: prefix, ariaCurrent: prefix === selected };
   const button = element(
     "button",
@@ -84,7 +93,7 @@ function branch(prefix, label, count, selected) {
   const { counts, skipped, isPartial } = levels.get(prefix);
   const children = [...new Set([...counts.keys(), branchOf(selected, prefix)])].filter(Boolean).map((name) => {
     const keys = counts.has(name) ? number(counts.get(name)) + (skipped.has(name) ? "+" : "") : "";
-    return branch(name, name.slice(prefix.length), keys, selected);
+    return branch({ levels, selected }, name, name.slice(prefix.length), keys);
   });
   if (isPartial) children.push(element("li", { className: "muted" }, "Type a prefix to find more."));
   const list = element("ul", {}, ...children);
