@@ -35,7 +35,8 @@ export function answer(page, isAccepted) {
 }
 
 export async function setRegister(page, json) {
-  if (!(await page.getByLabel("Value, as JSON").isVisible())) await page.click(".register button");
+  // A save that fails reopens the field, at any time.
+  await page.locator(".register button[type=button]").evaluate((edit) => edit.hidden || edit.click());
   await page.getByLabel("Value, as JSON").fill(json);
   await press(page, "Save");
 }

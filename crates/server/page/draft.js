@@ -57,25 +57,28 @@ export class Draft {
   cancel() {
     if (this.#pending === 0) {
       [this.base, this.#reported] = [this.#latest, undefined];
-      this.#cleanText = this.base.value === undefined ? "" : this.#format(this.base.value);
+      this.#cleanText = this.#baseText;
     }
     if (this.isEdited) this.#input.value = this.#cleanText;
   }
 
-  /** Returns whether the text is now stored, and the user has not typed since. */
-  async save() {
+  /** Submits the text, and throws at once if it is invalid. A text that is not saved counts as edited again. */
+  save() {
     const [text, reported] = [this.#input.value, this.#reported];
     const value = parseValue(text);
-    if (!this.isEdited && this.#pending > 0) return false;
-    if (!this.isEdited && !this.isPinned) return true;
+    if (!this.isEdited && (this.#pending > 0 || !this.isPinned)) return Promise.resolve();
     this.#cleanText = text;
     this.#pending++;
     const label = `set ${nameOf(this.base) || "the value"} to ${excerpt(text)}`;
-    const outcome = await this.#key.submit(this.#status, label, () => this.#write(value, reported));
-    if (outcome === "unknown") this.#inDoubt.push(textOf({ value }));
-    if (--this.#pending > 0) return false;
-    if (outcome !== "saved") this.#cleanText = this.base.value === undefined ? "" : this.#format(this.base.value);
-    return outcome === "saved" && !this.isEdited;
+    const change = this.#key.submit(this.#status, label, () => this.#write(value, reported));
+    return change.then((outcome) => {
+      if (outcome === "unknown") this.#inDoubt.push(textOf({ value }));
+      if (--this.#pending === 0 && outcome !== "saved") this.#cleanText = this.#baseText;
+    });
+  }
+
+  get #baseText() {
+    return this.base.value === undefined ? "" : this.#format(this.base.value);
   }
 
   async #write(/** @type {any} */ value, /** @type {string | undefined} */ reported) {

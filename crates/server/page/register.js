@@ -16,7 +16,7 @@ export class RegisterControl {
   #draft;
 
   constructor(/** @type {import("./stored-key.js").StoredKey} */ key) {
-    const save = async () => (await this.#draft.save()) && this.#close();
+    const save = () => this.#save();
     const { node, status } = new Control("register", [this.#edit, this.#json, ...this.#buttons], save);
     [this.node, this.#type] = [node, key.type];
     this.#draft = new Draft(key, this.#json, status, (value) => layOut(value, ""));
@@ -43,6 +43,18 @@ export class RegisterControl {
     this.#json.rows = Math.min(ROWS_MAX, this.#json.value.split("\n").length + 1);
     this.#setEditing(true);
     this.#json.focus();
+  }
+
+  /** Closes the field before the response, which could otherwise close it during the next edit. */
+  async #save() {
+    const saving = this.#draft.save();
+    this.#close();
+    await saving;
+    if (this.#draft.isPinned || !this.#draft.isEdited) return;
+    const hasFocus = this.node.contains(document.activeElement);
+    this.#setEditing(true);
+    if (hasFocus) this.#json.focus();
+    this.node.scrollIntoView({ block: "nearest" });
   }
 
   #close() {
