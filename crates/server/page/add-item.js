@@ -22,7 +22,7 @@ export function addControl(key) {
   const json = field("New value", { placeholder: "JSON value" });
   const seconds = field("TTL of the new item, in seconds", { placeholder: "TTL (optional)", inputMode: "numeric" });
   const inputs = [...(isSet(key.type) ? [] : [name, type]), json, seconds];
-  const { node, status } = new Control("add", [...inputs, button("Add")], () => {
+  const { node } = new Control("add", [...inputs, button("Add")], (status) => {
     const item = isSet(key.type) ? { path: [], type: key.type } : { path: [name.value], type: type.value };
     if (item.path[0] === "") throw new Error("Enter the field's name.");
     const [value, expiresIn] = [parseValue(json.value), seconds.value.trim() ? parseSeconds(seconds.value) : undefined];

@@ -23,14 +23,15 @@ export function mountBackup(/** @type {Session} */ session) {
     button("Download", { id: "download" }),
     action("Restore…", () => chooser.click(), { id: "restore", hidden: !mayRestore }),
   ];
-  const { node, status } = new Control("backup", [...buttons, chooser], () => run(() => download(db, status)));
-  async function run(/** @type {() => Promise<unknown>} */ job) {
+  const { node, status } = new Control("backup", [...buttons, chooser], (own) => run(() => download(db, own)));
+  /** @type {(job: () => Promise<unknown>) => Promise<void>} */
+  async function run(job) {
     if (status.node.dataset.state === "pending") return;
     status.show("pending", "Working…");
     await job().catch((error) => status.show("failed", `${error.summary ?? "The download failed."} ${explain(error)}`));
   }
   chooser.onchange = () => {
-    const [file] = chooser.files;
+    const file = chooser.files?.[0];
     chooser.value = "";
     if (file) void run(() => restore(session, status, file));
   };
@@ -49,7 +50,8 @@ async function download(/** @type {Dayfly} */ db, /** @type {Status} */ status) 
 /** Triggers are exported last, so one that fires meanwhile would be done without its write. */
 async function exportLines(/** @type {Dayfly} */ db) {
   for (let restarts = 0; restarts <= RESTARTS_MAX; restarts++) {
-    const [earlier, lines] = [new Set(), []];
+    const earlier = new Set();
+    const lines = [];
     for await (const trigger of db.triggers()) if (hasWritten(trigger)) earlier.add(trigger.id);
     for await (const line of db.export()) lines.push(line);
     const triggers = lines.filter((line) => line.startsWith('{"trigger":')).map((line) => JSON.parse(line));

@@ -92,9 +92,9 @@ export class ChangeQueue {
     onRetry: (/** @type {Error} */ error) => this.#running?.show("pending", `Saving… ${explain(error)}`),
   };
   /** The same for its reads, which must see the writes at other servers. */
-  readOptions = { ...this.options, fresh: "best-effort" };
-  /** @type {Promise<unknown>} */
-  #last = Promise.resolve();
+  readOptions = { ...this.options, fresh: /** @type {const} */ ("best-effort") };
+  /** @type {Promise<Outcome>} */
+  #last = Promise.resolve("saved");
   /** @type {Change | undefined} */
   #running;
   #onFinish;

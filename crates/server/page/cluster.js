@@ -36,7 +36,10 @@ function warnings(status, metric) {
     !status.complete && "This replica is still loading the database.",
     status.unstored && "This replica cannot save checkpoints.",
     metric?.("connected") === 0 && metric("members", 'state="awake"') > 0 && "Not connected to the broker.",
-    metric?.("blocked") > 0 && "The broker is blocking publishers because it is low on memory or disk space.",
-    ...status.clocks_off.map(({ name, ahead_ms }) => `The clock of ${name} is off by ${ahead_ms} ms.`),
+    Boolean(metric?.("blocked")) && "The broker is blocking publishers because it is low on memory or disk space.",
+    ...status.clocks_off.map(
+      (/** @type {{name: string, ahead_ms: number}} */ { name, ahead_ms }) =>
+        `The clock of ${name} is off by ${ahead_ms} ms.`,
+    ),
   ].filter(Boolean);
 }

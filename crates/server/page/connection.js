@@ -10,7 +10,7 @@ export const isTokenError = (/** @type {{status?: number}} */ { status }) => sta
 /** @type {(path: string, token: string) => Promise<string>} */
 export async function fetchText(path, token) {
   // A header cannot hold other characters, which a pasted token may have picked up.
-  const headers = token ? { authorization: `Bearer ${token.replace(/[^!-~]/g, "?")}` } : {};
+  const headers = token ? { authorization: `Bearer ${token.replace(/[^!-~]/g, "?")}` } : undefined;
   const response = await fetch(path, { headers, cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
   const text = await response.text();
   if (!response.ok) throw errorOf("the server", response.status, text);
@@ -27,9 +27,12 @@ export async function fetchGrants(token) {
     showProblem("");
     return grants;
   } catch (error) {
-    if (!isTokenError(error)) return showProblem(error.status ? "The server is unavailable." : "No connection.");
-    showProblem("");
-    throw error;
+    if (isTokenError(error)) {
+      showProblem("");
+      throw error;
+    }
+    showProblem(error.status ? "The server is unavailable." : "No connection.");
+    return undefined;
   }
 }
 

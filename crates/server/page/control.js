@@ -34,7 +34,7 @@ export class Control {
   /**
    * @param {string} className
    * @param {(Node | string)[]} children
-   * @param {(action: string) => unknown} submit Gets the button's value. It may throw if the input is invalid.
+   * @param {(status: Status, action: string) => unknown} submit Gets the button's value. It may throw if the input is invalid.
    */
   constructor(className, children, submit) {
     const properties = { className: `control ${className}`, autocomplete: "off", autocapitalize: "off" };
@@ -43,7 +43,7 @@ export class Control {
     this.node.onsubmit = async (event) => {
       event.preventDefault();
       try {
-        await submit(event.submitter?.value ?? "");
+        await submit(this.status, event.submitter?.getAttribute("value") ?? "");
       } catch (error) {
         this.status.reject(error);
       }

@@ -85,5 +85,5 @@ function triggerItem({ trigger, state, attempts, error = "", definition }) {
  */
 function describeAction({ write, call, invoke }) {
   if (write) return `write to ${[...new Set(write.map(({ key }) => key))].join(", ")}`;
-  return call ? `call ${call.url.split(/[/?]/)[2]}` : `invoke ${invoke.function}`;
+  return call ? `call ${call.url.split(/[/?]/)[2]}` : `invoke ${invoke?.function}`;
 }

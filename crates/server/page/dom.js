@@ -1,8 +1,15 @@
 // DOM helpers. Database contents are only ever inserted as text nodes, never as HTML.
 
-export const $ = (/** @type {string} */ id) => document.getElementById(id);
+/** @type {(id: string) => any} The page's markup decides the type. */
+export const $ = (id) => document.getElementById(id);
 
-/** @type {(tag: string, properties: object, ...children: (Node | string)[]) => any} */
+/**
+ * @template {keyof HTMLElementTagNameMap} Tag
+ * @param {Tag} tag
+ * @param {object} properties
+ * @param {...(Node | string)} children
+ * @returns {HTMLElementTagNameMap[Tag]}
+ */
 export function element(tag, properties, ...children) {
   const made = Object.assign(document.createElement(tag), properties);
   made.append(...children);
@@ -38,13 +45,17 @@ export function listItem(identity, ...children) {
  * @type {(parent: Element, children: HTMLElement[]) => Element}
  */
 export function setChildren(parent, children) {
-  const old = [...parent.children];
+  const old = childrenOf(parent);
   const wanted = children.map((child) => {
     const same = child.dataset.identity && old.find((other) => other.dataset.identity === child.dataset.identity);
     if (same) same.ariaCurrent = child.ariaCurrent;
-    return same ? setChildren(same, [...child.children]) : (old.find((other) => other.isEqualNode(child)) ?? child);
+    return same ? setChildren(same, childrenOf(child)) : (old.find((other) => other.isEqualNode(child)) ?? child);
   });
   return arrange(parent, wanted);
+}
+
+function childrenOf(/** @type {Element} */ parent) {
+  return /** @type {HTMLElement[]} */ ([...parent.children]);
 }
 
 /** Makes `wanted` the children of `parent`, without moving those that are already in order. */
@@ -53,6 +64,6 @@ export function arrange(/** @type {Element} */ parent, /** @type {Element[]} */ 
   for (const child of Array.from(parent.children)) if (!wanted.includes(child)) child.remove();
   wanted.forEach((child, at) => parent.children[at] === child || parent.insertBefore(child, parent.children[at]));
   // Moving an element takes the focus from it.
-  if (focused !== document.activeElement) focused.focus({ preventScroll: true });
+  if (focused instanceof HTMLElement && focused !== document.activeElement) focused.focus({ preventScroll: true });
   return parent;
 }

@@ -12,9 +12,8 @@ export class Draft {
   /** Whether the text stays as it is although it has not been edited. */
   isPinned = false;
   /** @type {Item} The state that the edit starts from. */
-  base;
-  /** @type {Item} */
-  #latest;
+  base = { path: [], type: "" };
+  #latest = this.base;
   #key;
   #input;
   #status;
@@ -34,7 +33,10 @@ export class Draft {
    * @param {(value: any) => string} format
    */
   constructor(key, input, status, format = stringify) {
-    [this.#key, this.#input, this.#status, this.#format] = [key, input, status, format];
+    this.#key = key;
+    this.#input = input;
+    this.#status = status;
+    this.#format = format;
   }
 
   get isEdited() {
@@ -56,7 +58,8 @@ export class Draft {
   /** Discards the text that has not been submitted. */
   cancel() {
     if (this.#pending === 0) {
-      [this.base, this.#reported] = [this.#latest, undefined];
+      this.base = this.#latest;
+      this.#reported = undefined;
       this.#cleanText = this.#baseText;
     }
     if (this.isEdited) this.#input.value = this.#cleanText;
@@ -84,7 +87,8 @@ export class Draft {
   async #write(/** @type {any} */ value, /** @type {string | undefined} */ reported) {
     await this.#key.assign(await this.#startingPoint(reported), value);
     this.base = this.#latest = { ...this.base, value };
-    [this.#inDoubt, this.#reported] = [[], undefined];
+    this.#inDoubt = [];
+    this.#reported = undefined;
   }
 
   /** Returns the item to change. Throws if that would overwrite a change that the user has not seen. */

@@ -37,8 +37,7 @@ export class Editor {
       this.#select({ ...this.#current, type: $("type").value });
       this.#isTypeChosen = true;
     };
-    $("open").onreset = (event) => event.preventDefault();
-    $("open").onsubmit = (event) => {
+    $("open").onsubmit = (/** @type {Event} */ event) => {
       event.preventDefault();
       this.#mayGuessType = !this.#isTypeChosen;
       this.#poller.refresh();

@@ -22,7 +22,7 @@ export class FlagRow {
   #toggle = element("input", { type: "checkbox", role: "switch" });
   #status;
   /** @type {Flag} */
-  #flag;
+  #flag = { type: "", key: "", value: undefined };
   /** The percentage that is stored, or was submitted last. */
   #percent = 0;
   #pending = 0;
@@ -35,7 +35,9 @@ export class FlagRow {
       parts,
       () => this.isEdited && this.#save(parsePercent(this.#share.value)),
     );
-    [this.#session, this.#status, this.node] = [session, status, element("li", {}, node)];
+    this.#session = session;
+    this.#status = status;
+    this.node = element("li", {}, node);
     this.#link.append(element("bdi", { title: name }, name));
     this.#toggle.ariaLabel = `Switch ${name}`;
     this.#share.ariaLabel = `Rollout of ${name}, in percent`;
@@ -67,7 +69,8 @@ export class FlagRow {
   }
 
   #display(/** @type {number} */ percent) {
-    [this.#percent, this.#toggle.checked] = [percent, percent > 0];
+    this.#percent = percent;
+    this.#toggle.checked = percent > 0;
     if (this.isEdited) this.#share.value = String(percent);
   }
 
@@ -82,8 +85,8 @@ export class FlagRow {
 
   /** Reads the flag again, so that overrides which were added since the last poll are kept. */
   async #write(/** @type {Flag} */ { type, key }, /** @type {number} */ percent) {
-    const { db, changes } = this.#session;
-    const handle = db[type](key);
+    const { changes } = this.#session;
+    const handle = this.#session.handle(type, key);
     const { exists, value } = await handle.read(changes.readOptions);
     if (!exists || percentOf(value) === undefined) throw new Notice("Not saved: someone else has changed this flag.");
     if (type === "lwwregister") await handle.set(withPercent(value, percent), changes.options);

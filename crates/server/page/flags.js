@@ -12,7 +12,12 @@ import { findKeys, matcher } from "./search.js";
 
 const PAGE_FLAGS = 50;
 
-export class FlagList {
+export function mountFlags(/** @type {import("./session.js").Session} */ session) {
+  if (session.rights.coversAll("read", PREFIX)) new FlagList(session).start();
+  else session.$("flag-list").remove();
+}
+
+class FlagList {
   #session;
   /** @type {Map<string, FlagRow>} */
   #rows = new Map();
@@ -20,13 +25,8 @@ export class FlagList {
   #pager;
 
   constructor(/** @type {import("./session.js").Session} */ session) {
-    this.#session = session;
-  }
-
-  start() {
-    const { $, rights } = this.#session;
-    if (!rights.coversAll("read", PREFIX)) return $("flag-list").remove();
-    const poller = this.#session.poller({ load: (signal) => this.#load(signal), error: $("flags-error") });
+    const { $, rights } = (this.#session = session);
+    const poller = session.poller({ load: (signal) => this.#load(signal), error: $("flags-error") });
     this.#pager = new Pager("Flags", $("flags"), () => poller.refresh());
     $("flag-list").append(this.#pager.node);
     if (rights.coversAll("write", PREFIX)) $("flag-filter").after(this.#addControl());
@@ -34,13 +34,16 @@ export class FlagList {
       setText($("flags-note"), "Searching…");
       this.#pager.restart();
     };
-    poller.refresh();
+  }
+
+  start() {
+    this.#pager.restart();
   }
 
   #addControl() {
     const { db, changes } = this.#session;
     const name = field("Name of a new flag", { id: "flag-name", placeholder: "New flag" });
-    const { node, status } = new Control("add-flag", [name, button("Add flag")], () => {
+    const { node } = new Control("add-flag", [name, button("Add flag")], (status) => {
       const key = PREFIX + name.value.trim();
       if (key === PREFIX) throw new Error("Enter the flag's name.");
       const add = async () => {
@@ -81,7 +84,7 @@ export class FlagList {
   #show(/** @type {Flag[]} */ flags) {
     const previous = this.#rows;
     this.#rows = new Map(flags.map(({ key }) => [key, previous.get(key) ?? new FlagRow(this.#session, key)]));
-    for (const flag of flags) this.#rows.get(flag.key).show(flag);
+    for (const flag of flags) this.#rows.get(flag.key)?.show(flag);
     for (const [key, row] of previous) if (row.isEdited) this.#rows.set(key, row);
     arrange(
       this.#session.$("flags"),

@@ -37,7 +37,7 @@ export function prettyJson(value) {
 export function layOut(value, indent) {
   const text = stringify(value);
   if (text.length <= 60 || !"[{".includes(text[0])) return text;
-  const label = (name) => (Array.isArray(value) ? "" : `${stringify(name)}: `);
+  const label = (/** @type {string} */ name) => (Array.isArray(value) ? "" : `${stringify(name)}: `);
   const lines = Object.entries(value).map(([name, item]) => `${indent}  ${label(name)}${layOut(item, `${indent}  `)}`);
   return `${text[0]}\n${lines.join(",\n")}\n${indent}${text.at(-1)}`;
 }

@@ -24,7 +24,9 @@ export class ItemRow {
     const label = element("span", { className: "item-name", hidden: isSet(key.type) }, element("bdi", {}, path));
     label.append(element("span", { className: "muted" }, item.type));
     const { node, status } = new Control("item", [label, this.#input, this.#ttl, this.#remove], () => this.#save());
-    [this.#key, this.#status, this.node] = [key, status, element("li", {}, node)];
+    this.#key = key;
+    this.#status = status;
+    this.node = element("li", {}, node);
     this.#draft = new Draft(key, this.#input, status);
     this.#input.readOnly = !key.may("write") || !canEdit(item);
     this.#ttl.disabled = !key.may("write");
@@ -43,7 +45,7 @@ export class ItemRow {
 
   /** Whether the row must stay although its item has left the page. */
   get isInUse() {
-    return this.#draft.isActive || Boolean(this.#ttlControl?.node.elements[0].value);
+    return this.#draft.isActive || Boolean(this.#ttlControl?.seconds.value);
   }
 
   get hasStatus() {
@@ -80,8 +82,8 @@ export class ItemRow {
   #toggleTtlControl() {
     this.#ttlControl?.node.remove();
     this.#ttlControl = this.#ttlControl ? undefined : this.#createTtlControl();
-    this.#ttl.ariaExpanded = Boolean(this.#ttlControl);
-    this.#ttlControl?.node.elements[0].focus();
+    this.#ttl.ariaExpanded = String(Boolean(this.#ttlControl));
+    this.#ttlControl?.seconds.focus();
   }
 
   #createTtlControl() {

@@ -51,7 +51,8 @@ function sorted(value) {
 
 /** @type {(type: string, body: {value?: any, ttls?: any[]}) => Item[]} */
 export function toItems(type, { value, ttls = [] }) {
-  const name = ({ path, type }, element) => stringify([path, type]) + (isSet(type) ? stringify(element) : "");
+  /** @type {(item: Item, element: unknown) => string} */
+  const name = (item, element) => location(item) + (isSet(item.type) ? stringify(element) : "");
   const deadlines = new Map(ttls.map((ttl) => [name(ttl, ttl.element), ttl.expires_at]));
   return (value === undefined ? [] : flatten([], type, value)).map((item) => ({
     ...item,

@@ -16,10 +16,11 @@ const UNLOCK_WARNING = "Release the locked amount? If the replica that leased it
 /** @type {(key: StoredKey) => Part} */
 export function counterControl(key) {
   const amount = field("Amount", { inputMode: "numeric" });
+  /** @type {(label: string, operation: object) => Promise<import("./changes.js").Outcome>} */
   const apply = (label, operation) => key.submit(status, label, async () => void (await key.write([operation])));
   const unlock = action("Unlock", () => confirm(UNLOCK_WARNING) && apply("unlock", { unlock: true }));
   const buttons = [button("Increase"), ...(key.type === "gcounter" ? [] : [button("Decrease")]), unlock];
-  const { node, status } = new Control("counter", [amount, ...buttons], (direction) => {
+  const { node, status } = new Control("counter", [amount, ...buttons], (_, direction) => {
     const by = parseAmount(amount.value);
     const operation = direction === "Decrease" ? { decrement: by } : { increment: by };
     return consume([amount], apply(`${direction.toLowerCase()} by ${by}`, operation));
@@ -29,7 +30,7 @@ export function counterControl(key) {
 
 /** @type {(key: StoredKey) => Part} */
 export function flagControl(key) {
-  const { node, status } = new Control("flag", [button("Enable"), button("Disable")], (verb) =>
+  const { node } = new Control("flag", [button("Enable"), button("Disable")], (status, verb) =>
     key.submit(status, verb.toLowerCase(), () => key.assign({ path: [], type: key.type }, verb === "Enable")),
   );
   return { node };
@@ -40,19 +41,19 @@ export function flagControl(key) {
  * @param {StoredKey} key
  * @param {string} subject
  * @param {(expiresIn: number | null) => Promise<void>} setTtl
- * @returns {Required<Part>}
+ * @returns {Required<Part> & {seconds: HTMLInputElement}}
  */
 export function ttlControl(key, subject, setTtl) {
   const seconds = field(`TTL of ${subject}, in seconds`, { placeholder: "TTL in seconds", inputMode: "numeric" });
   const remove = action("Remove TTL", () => key.submit(status, `remove the TTL of ${subject}`, () => setTtl(null)));
-  const { node, status } = new Control("ttl", [seconds, button("Set TTL"), remove], () => {
+  const { node, status } = new Control("ttl", [seconds, button("Set TTL"), remove], (status) => {
     const expiresIn = parseSeconds(seconds.value);
     return consume(
       [seconds],
       key.submit(status, `set the TTL of ${subject}`, () => setTtl(expiresIn)),
     );
   });
-  return { node, show: ({ expires_at }) => (remove.hidden = !expires_at) };
+  return { node, seconds, show: ({ expires_at }) => (remove.hidden = !expires_at) };
 }
 
 /** @type {(key: StoredKey) => Part} */
@@ -71,7 +72,7 @@ export function expiryNote() {
 
 /** @type {(key: StoredKey) => Part} */
 export function deleteControl(key) {
-  const { node, status } = new Control("delete", [button("Delete key")], () => {
+  const { node } = new Control("delete", [button("Delete key")], (status) => {
     if (!confirm(`Delete the ${key.type} ${stringify(key.key)} on all replicas?`)) return;
     return key.submit(status, "delete", async () => {
       await key.requireKey();

@@ -25,7 +25,7 @@ export class KeyPanel {
       expiryNote(),
       key.may("write") && keyTtlControl(key),
       key.may("delete") && deleteControl(key),
-    ].filter(Boolean);
+    ].filter((part) => part !== false);
     this.node = element("div", { id: "key-panel", hidden: true }, ...this.#parts.map(({ node }) => node));
   }
 

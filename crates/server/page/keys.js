@@ -29,7 +29,8 @@ export class KeyList {
     /** @type {import("./editor.js").Editor} */ editor,
   ) {
     const { $ } = session;
-    [this.#session, this.#editor] = [session, editor];
+    this.#session = session;
+    this.#editor = editor;
     const intervalMs = () => (this.#isScanning ? RESCAN_MS : undefined);
     this.#poller = session.poller({ load: (signal) => this.#load(signal), error: $("keys-error"), intervalMs });
     this.#pager = new Pager("Keys", $("keys"), () => this.#search());
@@ -63,7 +64,7 @@ export class KeyList {
     const { $, rights } = this.#session;
     if ($("prefix").value !== prefix) $("prefix").value = prefix;
     const all = rights.coversAll("read", prefix) ? [new Option("all types", "")] : [];
-    const option = (type) => new Option(type, type, false, type === $("key-type").value);
+    const option = (/** @type {string} */ type) => new Option(type, type, false, type === $("key-type").value);
     $("key-type").replaceChildren(...all, ...rights.typesUnder(prefix).map(option));
     this.#pager.restart();
   }

@@ -8,13 +8,13 @@ import { fetchGrants, isTokenError } from "./connection.js";
 import { mountDefinitions } from "./definitions.js";
 import { $, setText } from "./dom.js";
 import { Editor } from "./editor.js";
-import { FlagList } from "./flags.js";
+import { mountFlags } from "./flags.js";
 import { KeyList } from "./keys.js";
 import { pause } from "./poller.js";
 import { Session } from "./session.js";
 
 $("forget").onclick = () => location.reload();
-$("login").onsubmit = (event) => {
+$("login").onsubmit = (/** @type {Event} */ event) => {
   event.preventDefault();
   const token = $("token").value.trim();
   $("token").value = "";
@@ -22,7 +22,8 @@ $("login").onsubmit = (event) => {
 };
 document.addEventListener("keydown", ({ key, target }) => {
   if (key !== "Escape") return;
-  for (const form of target.form ? [target.form] : document.querySelectorAll("form.control")) form.reset();
+  const own = target instanceof Element && target.closest("form");
+  for (const form of own ? [own] : Array.from(document.forms)) if (form.matches(".control")) form.reset();
 });
 void run("");
 
@@ -49,7 +50,7 @@ async function run(/** @type {string} */ token) {
 function start(token, grants) {
   dismissChanges();
   const session = new Session(token, grants);
-  new FlagList(session).start();
+  mountFlags(session);
   mountBackup(session);
   const editor = new Editor(session);
   new KeyList(session, editor).start();
@@ -64,6 +65,7 @@ function askForToken(/** @type {Error & {code: string}} */ error) {
   document.title = "Dayfly";
   setText($("cluster"), "");
   setText($("login-error"), error.code === "no_token" ? "" : error.message);
-  [$("login").hidden, $("forget").hidden] = [false, true];
+  $("login").hidden = false;
+  $("forget").hidden = true;
   $("token").focus();
 }

@@ -18,7 +18,9 @@ export class Pager {
   #reload;
 
   constructor(/** @type {string} */ noun, /** @type {HTMLElement} */ list, /** @type {() => void} */ reload) {
-    [this.#noun, this.#list, this.#reload] = [noun, list, reload];
+    this.#noun = noun;
+    this.#list = list;
+    this.#reload = reload;
     const properties = { className: "row pager", ariaLabel: `Pages of ${noun.toLowerCase()}`, hidden: true };
     this.node = element("nav", properties, this.#previous, this.#position, this.#next);
   }
@@ -44,7 +46,8 @@ export class Pager {
   }
 
   #turnTo(/** @type {{cursor: Cursor, skipped: number}[]} */ pages) {
-    [this.#pages, this.#following] = [pages, undefined];
+    this.#pages = pages;
+    this.#following = undefined;
     this.#list.scrollTop = 0;
     this.#reload();
   }

@@ -18,7 +18,8 @@ export class RegisterControl {
   constructor(/** @type {import("./stored-key.js").StoredKey} */ key) {
     const save = () => this.#save();
     const { node, status } = new Control("register", [this.#edit, this.#json, ...this.#buttons], save);
-    [this.node, this.#type] = [node, key.type];
+    this.node = node;
+    this.#type = key.type;
     this.#draft = new Draft(key, this.#json, status, (value) => layOut(value, ""));
     node.onreset = (event) => {
       event.preventDefault();
@@ -32,7 +33,7 @@ export class RegisterControl {
 
   show(/** @type {import("./stored-key.js").Body} */ body) {
     // Of concurrent values, one is edited and then replaces them all.
-    const [item = { path: [], type: this.#type }] = toItems(this.#type, body);
+    const item = toItems(this.#type, body).at(0) ?? { path: [], type: this.#type, value: undefined };
     this.#draft.show(item);
     this.#edit.textContent = item.value === undefined ? "Set value" : "Edit value";
     this.#edit.disabled = this.#type === "ivar" && item.value !== undefined;

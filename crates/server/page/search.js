@@ -44,8 +44,9 @@ function matchesGlob(/** @type {string[]} */ glob, /** @type {string[]} */ name)
 export async function findKeys(db, { filter, matches, limit }, { after, skip = 0 } = {}, signal) {
   if (!matches) {
     const { keys, next } = await db.keyPage({ ...filter, after, limit }, { signal });
-    return { keys, next: next && { after: next } };
+    return { keys, next: next ? { after: next } : undefined };
   }
+  /** @type {object[]} */
   const keys = [];
   const isMatch = (/** @type {{key: string}} */ { key }) => matches(key);
   for (let count = 0; count < SCAN_PAGES_MAX; count++) {
@@ -53,7 +54,8 @@ export async function findKeys(db, { filter, matches, limit }, { after, skip = 0
     // Details cost more than names.
     let page = await db.keyPage({ ...query, details: false }, { signal });
     if (filter.details && page.keys.some(isMatch)) page = await db.keyPage(query, { signal });
-    const [found, room] = [page.keys.filter(isMatch).slice(skip), limit - keys.length];
+    const found = page.keys.filter(isMatch).slice(skip);
+    const room = limit - keys.length;
     keys.push(...found.slice(0, room));
     if (found.length > room) return { keys, next: { after, skip: skip + room } };
     if (!page.next) return { keys };

@@ -22,17 +22,24 @@ export class Session {
     this.token = token;
     this.rights = new Rights(grants);
     const options = { token: token || undefined, deadlineMs: READ_DEADLINE_MS, exactNumbers: true };
-    this.db = new Dayfly(new URL(".", location.href), options);
+    /** @type {import("../../../clients/js/index.js").Dayfly} */
+    this.db = /** @type {any} */ (new Dayfly(new URL(".", location.href), options));
     $("panels").after(this.#root);
   }
 
   /** Finds an element of this session, so that a late response cannot appear in a later one. */
   $ = (/** @type {string} */ id) => this.#root.querySelector(`#${id}`);
 
+  /** @type {(type: string, key: string) => any} */
+  handle(type, key) {
+    return Reflect.get(this.db, type)(key);
+  }
+
   /** Creates a poller that lasts as long as the session. */
   poller(/** @type {import("./poller.js").Job} */ job) {
-    this.#pollers.push(new Poller(job, this.signal));
-    return this.#pollers.at(-1);
+    const poller = new Poller(job, this.signal);
+    this.#pollers.push(poller);
+    return poller;
   }
 
   refresh() {

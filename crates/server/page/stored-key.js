@@ -30,7 +30,7 @@ export class StoredKey {
     this.#session = session;
     this.type = type;
     this.key = key;
-    this.#handle = session.db[type](key);
+    this.#handle = session.handle(type, key);
   }
 
   may(/** @type {string} */ right) {
@@ -44,7 +44,10 @@ export class StoredKey {
   async *follow(query, signal) {
     yield (await this.#handle._ask(query, { signal })).json ?? {};
     if (!this.may("watch")) return;
-    for await (const body of this.#handle._watch(query, (json) => json, { signal, deadlineMs: Infinity })) {
+    for await (const body of this.#handle._watch(query, (/** @type {Body} */ json) => json, {
+      signal,
+      deadlineMs: Infinity,
+    })) {
       yield (await this.#standsForAbsence(body.value, signal)) ? { ...body, value: undefined } : body;
     }
   }
@@ -65,13 +68,18 @@ export class StoredKey {
 
   /** Applies operations atomically. Returns false if they changed nothing, or if an earlier attempt had. */
   async write(/** @type {object[]} */ operations) {
+    /** @type {any[]} */
     const batch = operations.map((operation) => ({ ...operation, type: this.type, key: this.key }));
     const { changed } = await this.#session.db.batch(batch, { ...this.#session.changes.options, changed: true });
-    return changed.includes(true);
+    return Boolean(changed?.includes(true));
   }
 
   /** Gives an item a value. An item without a value is a new one. */
-  async assign(/** @type {Item} */ item, /** @type {any} */ value, /** @type {number | undefined} */ expiresIn) {
+  async assign(
+    /** @type {Item} */ item,
+    /** @type {any} */ value,
+    /** @type {number | undefined} */ expiresIn = undefined,
+  ) {
     const reason = IGNORED_BECAUSE[item.type];
     if ((await this.write(assignment(this.type, item, value, expiresIn))) || !reason) return;
     const isStored = await this.#has({ ...item, value }).catch((error) => {

@@ -17,7 +17,8 @@ const LAMBDA_HOSTS = ["lambda", "layer"];
  */
 
 /** Returns a function that sums the series of a metric, optionally filtered by a label. */
-export function parseMetrics(/** @type {string} */ text) {
+/** @type {(text: string) => Metric} */
+export function parseMetrics(text) {
   const series = [...text.matchAll(/^dayfly_(\w+)(.*) (\S+)$/gm)];
   return (name, label = "") =>
     series.reduce((sum, line) => (line[1] === name && line[2].includes(label) ? sum + Number(line[3]) : sum), 0);
@@ -41,25 +42,27 @@ export class Traffic {
       tile("Stored", bytes(status.store_bytes), `keys: ${number(status.keys)}, entries: ${number(status.entries)}`),
       ...(status.usage ? [usageTile(status.usage)] : []),
       ...(metric ? rateTiles(this.#rates, metric) : []),
-      ...costTiles(this.#rates, members, metric?.("killed_total") > 0),
+      ...costTiles(this.#rates, members, Boolean(metric?.("killed_total"))),
     ]);
   }
 
   #sample(/** @type {Metric} */ metric) {
-    const [rates, previous, now] = [this.#rates, this.#previous, performance.now() / 1000];
-    // Totals drop when a replica exits, so clamp rates at zero.
-    const growth = (name) => Math.max(0, metric(`${name}_total`) - previous.metric(`${name}_total`));
-    const rate = (name) => growth(name) / (now - previous.now);
-    if (previous) rates.push({ requests: rate("requests"), frames: rate("frames"), frame_bytes: rate("frame_bytes") });
-    if (rates.length > SAMPLES_MAX) rates.shift();
+    const [previous, now] = [this.#previous, performance.now() / 1000];
     this.#previous = { metric, now };
+    if (!previous) return;
+    // Totals drop when a replica exits, so clamp rates at zero.
+    const rate = (/** @type {string} */ name) =>
+      Math.max(0, metric(`${name}_total`) - previous.metric(`${name}_total`)) / (now - previous.now);
+    this.#rates.push({ requests: rate("requests"), frames: rate("frames"), frame_bytes: rate("frame_bytes") });
+    if (this.#rates.length > SAMPLES_MAX) this.#rates.shift();
   }
 }
 
 function rateTiles(/** @type {Rates[]} */ rates, /** @type {Metric} */ metric) {
-  const history = (name) => rates.map((rate) => rate[name]);
+  const history = (/** @type {keyof Rates} */ name) => rates.map((rate) => rate[name]);
+  /** @type {(title: string, name: keyof Rates, format: (rate: number) => string, note: string) => HTMLElement} */
   const rateTile = (title, name, format, note) =>
-    tile(title, rates.length > 0 ? `${format(history(name).at(-1))}/s` : "…", note, sparkline(history(name)));
+    tile(title, rates.length > 0 ? `${format(history(name).at(-1) ?? 0)}/s` : "…", note, sparkline(history(name)));
   const failed = metric("requests_total", 'status="5xx"');
   return [
     rateTile("Requests", "requests", number, `${number(metric("requests_total"))} total, ${number(failed)} failed`),
@@ -89,13 +92,15 @@ function costTiles(rates, members, isEphemeral) {
   return [tile("Estimated Lambda cost", `${usd(awakeUsd + requestsUsd)}/day`, note)];
 }
 
+/** @type {(title: string, figure: string, note: string, chart?: Node | string) => HTMLElement} */
 function tile(title, figure, note, chart = "") {
-  const muted = (tag, text) => element(tag, { className: "muted" }, text);
+  const muted = (/** @type {"h2" | "p"} */ tag, /** @type {string} */ text) =>
+    element(tag, { className: "muted" }, text);
   const parts = [muted("h2", title), element("strong", {}, figure), muted("p", note), chart];
   return element("div", { className: "card" }, ...parts);
 }
 
-function sparkline(values) {
+function sparkline(/** @type {number[]} */ values) {
   const [svg, line] = ["svg", "polyline"].map((tag) => document.createElementNS("http://www.w3.org/2000/svg", tag));
   const top = Math.max(1, ...values);
   line.setAttribute("points", values.map((value, at) => `${at},${11 - (10 * value) / top}`).join(" "));
@@ -106,12 +111,12 @@ function sparkline(values) {
   return svg;
 }
 
-function usd(amount) {
+function usd(/** @type {number} */ amount) {
   return `$${amount.toFixed(2)}`;
 }
 
 /** Shows how full the store is, with a breakdown by kind of content. */
-function usageTile({ data, sequenced_keys, caller_keys, writers, views, limit }) {
+function usageTile(/** @type {Record<string, number>} */ { data, sequenced_keys, caller_keys, writers, views, limit }) {
   const percent = Math.floor((100 * (data + sequenced_keys + writers)) / limit);
   const parts = { data, "idempotency keys": sequenced_keys + caller_keys, writers, views };
   const note = Object.entries(parts).map(([name, size]) => `${name}: ${bytes(size)}`);

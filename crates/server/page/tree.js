@@ -22,7 +22,10 @@ export class PrefixTree {
 
   constructor(/** @type {import("./session.js").Session} */ session, /** @type {(prefix: string) => void} */ select) {
     this.#session = session;
-    session.$("tree").onclick = ({ target }) => target.closest("button") && select(target.closest("button").value);
+    session.$("tree").onclick = (/** @type {{target: Element}} */ { target }) => {
+      const button = target.closest("button");
+      if (button) select(button.value);
+    };
   }
 
   async refresh(/** @type {string} */ selected, /** @type {AbortSignal} */ signal) {
@@ -36,7 +39,8 @@ export class PrefixTree {
       else if (rights.coversAll("read", prefix)) levels.set(prefix, await scan(db, prefix, signal));
     }
     signal.throwIfAborted();
-    [this.#levels, this.#version] = [levels, version];
+    this.#levels = levels;
+    this.#version = version;
     const roots = rights.prefixes.map((prefix) => branch({ levels, selected }, prefix, prefix || "All keys", ""));
     const keys = rights.keys.map((key) =>
       listItem(key, element("a", { href: linkTo({ key }) }, element("bdi", {}, key))),
@@ -89,10 +93,11 @@ function branch({ levels, selected }, prefix, label, count) {
     element("span", { className: "muted" }, count),
   );
   button.dataset.identity = "branch";
-  if (!levels.has(prefix)) return listItem(`>${prefix}`, button);
-  const { counts, skipped, isPartial } = levels.get(prefix);
-  const children = [...new Set([...counts.keys(), branchOf(selected, prefix)])].filter(Boolean).map((name) => {
-    const keys = counts.has(name) ? number(counts.get(name)) + (skipped.has(name) ? "+" : "") : "";
+  const level = levels.get(prefix);
+  if (!level) return listItem(`>${prefix}`, button);
+  const { counts, skipped, isPartial } = level;
+  const children = [...new Set([...counts.keys(), branchOf(selected, prefix) ?? ""])].filter(Boolean).map((name) => {
+    const keys = counts.has(name) ? number(counts.get(name) ?? 0) + (skipped.has(name) ? "+" : "") : "";
     return branch({ levels, selected }, name, name.slice(prefix.length), keys);
   });
   if (isPartial) children.push(element("li", { className: "muted" }, "Type a prefix to find more."));
