@@ -69,8 +69,19 @@ fn user_is_stopped_at_the_default_quota_on_every_route_and_replica() {
             assert_eq!(anna.send(&mut cluster, at, "POST", path, &body), "quota_exceeded", "{path}");
         }
     }
+    assert_eq!(anna.send(&mut cluster, 0, "POST", "/v1/import?replace=true", &json!([line])), "forbidden");
     assert_eq!(cluster.ok("GET", "/v1/keys?prefix=anna.new", &Value::Null)["keys"], json!([]));
     assert_eq!(Holder::user("ben").set(&mut cluster, 0, "ben.0", VALUE_BYTES), "ok");
+}
+
+#[test]
+fn replica_reports_the_grants_of_a_token() {
+    let (mut cluster, mut anna) = (StoreHarness::new(1, &config()), Holder::user("anna"));
+    let mut asked = request("GET", "/v1/grants", &Value::Null, &[("authorization", &anna.authorization)]);
+    asked.query = anna.gate.check(asked.clone(), Timestamp(cluster.now())).unwrap().query;
+    let grant = json!({"may": ["read", "write", "delete"], "prefix": "anna.", "quota": 1 << 20});
+    assert_eq!(json_of(&cluster.send(0, &asked)), json!({"grants": [grant]}));
+    assert_eq!(Holder::new(None, &json!([])).send(&mut cluster, 0, "GET", "/v1/grants", &Value::Null), "forbidden");
 }
 
 #[test]
