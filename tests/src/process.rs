@@ -53,8 +53,8 @@ impl DayflyProcess {
 
     /// Runs `command` and waits until it prints its listen address.
     ///
-    /// The tests share a working directory, so `dayfly up` keeps its data in memory unless a setting
-    /// names a place.
+    /// The tests share a working directory, so `dayfly up` keeps its data in memory unless a
+    /// setting names a place.
     pub(crate) fn run(mut command: Command, arguments: &[&str]) -> Result<Self> {
         if arguments.contains(&"up") && command.get_envs().all(|(name, _)| name != "DAYFLY_DATA") {
             command.env("DAYFLY_DATA", ":memory:");

@@ -25,8 +25,8 @@ export async function openKey(page, type, key) {
   await page.waitForSelector("#value");
 }
 
-/** Answers the next question, and resolves to its text. */
-export function answer(page, isAccepted) {
+/** Accepts or dismisses the next dialog, and resolves to its text. */
+export function nextDialog(page, isAccepted) {
   return new Promise((resolve) =>
     page.once("dialog", (dialog) =>
       (isAccepted ? dialog.accept() : dialog.dismiss()).then(() => resolve(dialog.message())),
@@ -54,7 +54,10 @@ export const setTtl = (page, seconds) => enter(page.getByLabel("TTL of the key")
 export const settled = (page) =>
   eventually(async () => assert.equal(await page.locator("#changes [data-state=pending]").count(), 0));
 
-/** Returns a switch. While it is on, the server applies the page's writes, but their responses are lost. */
+/**
+ * Returns a switch. While it is on, the server applies the page's writes, but their responses are
+ * lost.
+ */
 export async function responseLoss(page) {
   const loss = { isOn: false, count: 0 };
   await page.route(WRITES, async (route) => {
@@ -94,7 +97,7 @@ export async function checkBasicEdits(page) {
   await openKey(page, "lwwregister", "basic/text");
   await setRegister(page, '"hello"');
   await shows(page, "#value", '"hello"');
-  await Promise.all([answer(page, true), press(page, "Delete key")]);
+  await Promise.all([nextDialog(page, true), press(page, "Delete key")]);
   await shows(page, "#value", "This key does not exist.");
 
   await openKey(page, "map", "basic/map");

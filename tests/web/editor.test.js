@@ -8,7 +8,7 @@ import { eventually } from "../../clients/js/test/servers.js";
 import { browse, shows } from "./browser.js";
 import {
   addItem,
-  answer,
+  nextDialog,
   cell,
   checkBasicEdits,
   enter,
@@ -184,13 +184,13 @@ test("the console's editor", async (t) => {
   await t.test("asks before it adds a field whose name exists", async () => {
     await openKey(page, "map", "stock");
     const field = { field: "pears", type: "pncounter", json: "3" };
-    const [question] = await Promise.all([answer(page, false), addItem(page, field)]);
+    const [question] = await Promise.all([nextDialog(page, false), addItem(page, field)]);
     assert.match(question, /already has the value 130. Replace it/);
     await shows(page, ".add .status", "No change: the field already exists.");
     await hasText(page.getByLabel("New value"), "3");
-    await Promise.all([answer(page, true), press(page, "Add")]);
+    await Promise.all([nextDialog(page, true), press(page, "Add")]);
     await shows(page, "#value", '{"pears":{"pncounter":3}}');
-    const [other] = await Promise.all([answer(page, false), addItem(page, { ...field, type: "lwwregister" })]);
+    const [other] = await Promise.all([nextDialog(page, false), addItem(page, { ...field, type: "lwwregister" })]);
     assert.match(other, /another type/);
   });
 

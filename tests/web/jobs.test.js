@@ -9,7 +9,7 @@ import { Dayfly } from "../../clients/js/src/index.js";
 import { LONG_TIMEOUTS } from "../../clients/js/test/partition.js";
 import { eventually, up } from "../../clients/js/test/servers.js";
 import { browse, download, restore, shows } from "./browser.js";
-import { answer, cell, enter, openKey, press } from "./console.js";
+import { nextDialog, cell, enter, openKey, press } from "./console.js";
 
 test("the console's flags", async (t) => {
   const [{ url }, open] = [await up(t, "--replicas", "1"), await browse(t)];
@@ -158,7 +158,7 @@ test("the console's backups", async (t) => {
     await to.twopset("final").remove([1]);
     await to.gcounter("later").increment();
     page.removeAllListeners("dialog");
-    const [question] = await Promise.all([answer(page, true), page.setInputFiles("#backup input", backup)]);
+    const [question] = await Promise.all([nextDialog(page, true), page.setInputFiles("#backup input", backup)]);
     assert.match(question, /Each key in the file will equal the backup/);
     await shows(page, "#backup .status", /^Restored/);
     await shows(page, "#value", '["anna"]');

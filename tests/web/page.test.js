@@ -5,7 +5,7 @@ import axe from "axe-core";
 import { Dayfly } from "../../clients/js/src/index.js";
 import { eventually, up } from "../../clients/js/test/servers.js";
 import { browse, ROOT, shows } from "./browser.js";
-import { addItem, answer, cell, enter, openKey, press, setRegister } from "./console.js";
+import { addItem, nextDialog, cell, enter, openKey, press, setRegister } from "./console.js";
 
 test("the web console", async (t) => {
   const open = await browse(t);
@@ -38,7 +38,7 @@ test("the web console", async (t) => {
         .getByLabel("Amount")
         .fill(amount)
         .then(() => press(page, verb));
-    const remove = (name) => () => Promise.all([answer(page, true), press(page, `Remove ${name}`)]);
+    const remove = (name) => () => Promise.all([nextDialog(page, true), press(page, `Remove ${name}`)]);
     const exact = "0.12345678901234567890123";
     for (const [types, change, value] of [
       ["gcounter", count("Increase", "18446744073709551615"), "18446744073709551615"],
@@ -91,7 +91,7 @@ test("the web console", async (t) => {
     // An amount is locked only if a replica dies in the middle of a decrement.
     await page.route("**/v1/data/bcounter/locked", (route) => route.fulfill({ json: { value: 0, locked: 1 } }));
     await openKey(page, "bcounter", "locked");
-    const [question] = await Promise.all([answer(page, true), press(page, "Unlock")]);
+    const [question] = await Promise.all([nextDialog(page, true), press(page, "Unlock")]);
     assert.match(question, /spent twice/);
     await shows(page, ".counter .status", "Saved.");
     await page.unrouteAll({ behavior: "wait" });

@@ -66,7 +66,9 @@ const KEYS = [
   },
 ];
 
-/** Keeps the status of each change, in the order of submission. The page removes them after a while. */
+/**
+ * Keeps the status of each change, in the order of submission. The page removes them after a while.
+ */
 function recordChanges() {
   self.statuses = [];
   const keep = ({ addedNodes }) => addedNodes.forEach((item) => self.statuses.push(item.querySelector(".status")));

@@ -140,7 +140,9 @@ async function randomOutages(urls, whileCut) {
     assert.deepEqual(data, user.expected);
   }
 
-  /** No server accepts a copy of a cookie after its logout, and each serves pages without a session. */
+  /**
+   * No server accepts a copy of a cookie after its logout, and each serves pages without a session.
+   */
   async function replay(cookie, areCut) {
     for (const [index, url] of urls.entries()) {
       assert.deepEqual(await browser(cookie).visit(`${url}/view`), areCut[index] ? 503 : {});

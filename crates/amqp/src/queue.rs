@@ -104,7 +104,8 @@ impl Queue {
 
     /// Returns the argument lists to try in order. The first one creates the queue as configured.
     /// The others match a queue that already exists with another type, delivery limit or
-    /// failover time, and are tried while the broker [rejects the declaration for that reason](crate::is_of_other_type).
+    /// failover time, and are tried while the broker
+    /// [rejects the declaration for that reason](crate::is_of_other_type).
     ///
     /// `unlimited` is the result of [`DeliveryLimit::unlimited_on`] for this broker.
     pub fn ways(&self, unlimited: DeliveryLimit) -> Vec<Arguments> {

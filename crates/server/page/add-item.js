@@ -34,7 +34,8 @@ export function addControl(key) {
 }
 
 /**
- * Returns the item that a new field overwrites, or else the new one. Asks first if its name is in use.
+ * Returns the item that a new field overwrites, or else the new one. Asks first if its name is in
+ * use.
  * @type {(key: StoredKey, item: Item) => Promise<Item>}
  */
 async function existing(key, item) {

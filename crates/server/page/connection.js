@@ -18,7 +18,8 @@ export async function fetchText(path, token) {
 }
 
 /**
- * Returns the token's grants, or undefined if the server is unavailable. Throws if it rejects the token.
+ * Returns the token's grants, or undefined if the server is unavailable. Throws if it rejects the
+ * token.
  * @type {(token: string) => Promise<import("./rights.js").Grant[] | undefined>}
  */
 export async function fetchGrants(token) {

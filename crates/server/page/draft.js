@@ -65,7 +65,10 @@ export class Draft {
     if (this.isEdited) this.#input.value = this.#cleanText;
   }
 
-  /** Submits the text, and throws at once if it is invalid. A text that is not saved counts as edited again. */
+  /**
+   * Submits the text, and throws at once if it is invalid. A text that is not saved counts as
+   * edited again.
+   */
   save() {
     const [text, reported] = [this.#input.value, this.#reported];
     const value = parseValue(text);
@@ -91,7 +94,9 @@ export class Draft {
     this.#reported = undefined;
   }
 
-  /** Returns the item to change. Throws if that would overwrite a change that the user has not seen. */
+  /**
+   * Returns the item to change. Throws if that would overwrite a change that the user has not seen.
+   */
   async #startingPoint(/** @type {string | undefined} */ reported) {
     if (isSet(this.base.type)) return { ...this.base, expiresAt: this.#latest.expiresAt };
     const stored = await this.#key.itemsAt(this.base);

@@ -26,7 +26,8 @@ export class ItemList {
 
   show(/** @type {import("./stored-key.js").Body} */ body) {
     const items = toItems(this.#key.type, body);
-    // While an element's edit is pending, its new value gets a second row. The edited row replaces that.
+    // While an element's edit is pending, its new value gets a second row. The edited row replaces
+    // that.
     const byUse = this.#rows.toSorted((a, b) => Number(a.hasStatus) - Number(b.hasStatus));
     const previous = new Map(byUse.map((row) => [row.identity, row]));
     const rows = items.map((item) => {

@@ -36,7 +36,9 @@ export function nameOf(/** @type {Item} */ item) {
   return `${item.path.join(" › ")} ${isSet(item.type) ? excerpt(textOf(item)) : ""}`.trim();
 }
 
-/** Returns the value as JSON that is the same for equal values, or an empty string if there is none. */
+/**
+ * Returns the value as JSON that is the same for equal values, or an empty string if there is none.
+ */
 export function textOf(/** @type {{value?: any}} */ { value }) {
   return value === undefined ? "" : stringify(sorted(value));
 }

@@ -1,4 +1,5 @@
-// The value and the controls of one key. Opening another key builds a new panel, so no input outlives its key.
+// The value and the controls of one key. Opening another key builds a new panel, so no input
+// outlives its key.
 
 import { addControl } from "./add-item.js";
 import { element, setText } from "./dom.js";

@@ -12,7 +12,10 @@ export class Session {
   #ending = new AbortController();
   signal = this.#ending.signal;
   changes = new ChangeQueue(() => this.refresh());
-  /** The number of refreshes so far. Each follows a change or a reconnection, so it outdates any cache. */
+  /**
+   * The number of refreshes so far. Each follows a change or a reconnection, so it outdates any
+   * cache.
+   */
   version = 0;
   #root = $("panels").content.firstElementChild.cloneNode(true);
   /** @type {Poller[]} */

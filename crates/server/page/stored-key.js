@@ -18,7 +18,10 @@ const IGNORED_BECAUSE = {
 
 export class StoredKey {
   #session;
-  /** The client's public methods cannot read a page together with its TTLs, so this uses internal ones. */
+  /**
+   * The client's public methods cannot read a page together with its TTLs, so this uses internal
+   * ones.
+   */
   #handle;
 
   /**
@@ -66,7 +69,10 @@ export class StoredKey {
     return this.#session.changes.submit(status, `${this.key}: ${label}`, apply);
   }
 
-  /** Applies operations atomically. Returns false if they changed nothing, or if an earlier attempt had. */
+  /**
+   * Applies operations atomically. Returns false if they changed nothing, or if an earlier attempt
+   * had.
+   */
   async write(/** @type {object[]} */ operations) {
     /** @type {any[]} */
     const batch = operations.map((operation) => ({ ...operation, type: this.type, key: this.key }));

@@ -42,8 +42,8 @@ const RETRY_AT_ONCE: &[u8] = b"retry: 10\n\n";
 /// How long before the replica's scheduled freeze the host checks whether any triggers still have
 /// to run.
 const TRIGGERS_AHEAD: Duration = Duration::from_millis(400);
-/// Every message of a peer ends a replica's idle time. In a busy cluster, it is therefore frozen this
-/// long after it could have been idle for long enough.
+/// Every message of a peer ends a replica's idle time. In a busy cluster, it is therefore frozen
+/// this long after it could have been idle for long enough.
 const BUSY_LINGER: Duration = Duration::from_secs(1);
 /// How long a bootstrap delays the freeze of a replica that lingers until it is idle.
 const BOOTSTRAP_LINGER: Duration = Duration::from_secs(15);

@@ -285,8 +285,8 @@ impl ReplicaManager {
         // once.
         for _ in 0..2 {
             let running = self.ensure_awake(grant, deadline).await?;
-            // A replica that is still bootstrapping responds with `not_yet`, so wait for it. Without
-            // a broker there is nothing to wait for.
+            // A replica that is still bootstrapping responds with `not_yet`, so wait for it.
+            // Without a broker there is nothing to wait for.
             let rest = deadline.saturating_duration_since(Instant::now());
             if !running.is_frozen() && running.replica.report().unlinked.is_none() {
                 running.wait_complete(self.environment.bootstrap_wait.min(rest / 2)).await;

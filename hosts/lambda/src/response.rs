@@ -1,4 +1,5 @@
-//! Builds HTTP responses in the JSON format that function URLs, API Gateway and load balancers expect.
+//! Builds HTTP responses in the JSON format that function URLs, API Gateway and load balancers
+//! expect.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -59,7 +59,8 @@ pub fn runtime(values: &SettingValues, limits: Limits) -> anyhow::Result<Runtime
     runtime.with_strict_confirm(values.switch(&STRICT_CONFIRM)).with_keys(keys).map_err(anyhow::Error::msg)
 }
 
-/// Builds the options for an always-awake replica, without a name, region, zone or checkpoint store.
+/// Builds the options for an always-awake replica, without a name, region, zone or checkpoint
+/// store.
 pub fn options(values: &SettingValues) -> Result<ReplicaOptions, SettingError> {
     let settings = ReplicaSettings::new(values)?;
     let mut options = ReplicaOptions::standing(Config::from(&settings)).with_durability(&settings.durability);

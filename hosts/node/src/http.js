@@ -51,7 +51,8 @@ export function createHandler(host, localCaller) {
       bufferedBytes -= length;
       return chunks.splice(0);
     };
-    // DNS rebinding also reaches a server on a wildcard address, so the connection's address counts.
+    // DNS rebinding also reaches a server on a wildcard address, so the connection's address
+    // counts.
     const caller = isLoopback(request.socket.localAddress ?? "") ? localCaller : "network";
     const onEnd = () =>
       forward(host, caller, request, Buffer.concat(release(), Math.min(length, BODY_BYTES_MAX + 1)), response);

@@ -90,7 +90,10 @@ export class DirectoryStore {
     return DONE;
   }
 
-  /** Deletes abandoned files and takes the lock. Fails if the directory stays in use or is read-only. */
+  /**
+   * Deletes abandoned files and takes the lock. Fails if the directory stays in use or is
+   * read-only.
+   */
   async #prepare() {
     const names = await readdir(this.#directory);
     if (await belongsToBinary(this.#directory, names)) {
@@ -128,7 +131,9 @@ export class DirectoryStore {
   }
 }
 
-/** Returns whether a directory with these entries has the binary's files, and none of this package. */
+/**
+ * Returns whether a directory with these entries has the binary's files, and none of this package.
+ */
 async function belongsToBinary(/** @type {string} */ directory, /** @type {string[]} */ names) {
   if (!names.includes("lock") || names.some((name) => name.startsWith(KEY_PREFIX))) return false;
   return (await readdir(directory, { recursive: true })).some((name) => name.endsWith(".part"));

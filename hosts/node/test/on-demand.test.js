@@ -187,7 +187,9 @@ class Scenario {
     assert.equal(valueOf(response), this.expected.get(target), `${target} at ${cluster.nowMs} ms`);
   }
 
-  /** A broker that falls silent during a bootstrap counts as slow at first, and the clients retry. */
+  /**
+   * A broker that falls silent during a bootstrap counts as slow at first, and the clients retry.
+   */
   sendUntilServed(target, options) {
     const { cluster } = this;
     const endMs = cluster.nowMs + SILENCE_MS;

@@ -67,7 +67,9 @@ class Connection {
   #published = new Map();
   #delivered = new Map();
   #unacknowledged = [];
-  /** The channels that the broker has closed. It ignores their methods until they are opened again. */
+  /**
+   * The channels that the broker has closed. It ignores their methods until they are opened again.
+   */
   #closed = new Set();
 
   constructor(broker, report, exclusiveQueue) {

@@ -38,8 +38,7 @@ fn main() -> Result<()> {
 
 fn measure(count: usize, duration: Duration) -> Result<Value> {
     let cluster = BucketCluster::new()?;
-    // With the default linger, a function would pause after each write.
-    let variables = [&cluster.variables()[..], &[("DAYFLY_LINGER", "confirmed")]].concat();
+    let variables = cluster.variables();
     let start = || SimulatedFunction::start(&cluster.name, &variables);
     let functions = (0..count).map(|_| start().and_then(|it| it.get(KEY).map(|_| it))).collect::<Result<Vec<_>>>()?;
     cluster.proxy.set_latency(LATENCY);

@@ -79,7 +79,9 @@ class ImportPass {
   }
 }
 
-/** The batches depend only on the lines, which lets replicas recognize those of a repeated import. */
+/**
+ * The batches depend only on the lines, which lets replicas recognize those of a repeated import.
+ */
 function* batches(/** @type {string[]} */ lines) {
   let [start, length] = [0, 0];
   for (const [index, line] of lines.entries()) {

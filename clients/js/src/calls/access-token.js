@@ -9,12 +9,18 @@ import { within } from "../base/time.js";
 export const TOKEN_CACHE = Symbol("tokenCache");
 /** The share of its lifetime after which a token is renewed. */
 const RENEWAL_SHARE = 0.8;
-/** How long a token is kept if this clock cannot tell its lifetime. A rejection renews it earlier. */
+/**
+ * How long a token is kept if this clock cannot tell its lifetime. A rejection renews it earlier.
+ */
 const UNKNOWN_LIFETIME_MS = 60_000;
-/** How long calls wait for a fetch that another call has begun, before one of them fetches again. */
+/**
+ * How long calls wait for a fetch that another call has begun, before one of them fetches again.
+ */
 const FETCH_SHARED_MS = 10_000;
 
-/** Keeps the result of `fetchToken` until it is about to expire. Concurrent calls share one fetch. */
+/**
+ * Keeps the result of `fetchToken` until it is about to expire. Concurrent calls share one fetch.
+ */
 export class TokenCache {
   #fetch;
   /** @type {{result: Promise<string | undefined>, renewAt: number, text?: string} | undefined} */

@@ -35,7 +35,8 @@ const UNDECIDED =
  * later save would write it again. The flag can, because only `create` enables it.
  *
  * By default, logins, changes and logouts need the broker's confirm, and a load must be fresh. It
- * therefore sees each of them that has succeeded. Only a fresh read can show that there is no session.
+ * therefore sees each of them that has succeeded. Only a fresh read can show that there is no
+ * session.
  *
  * The methods that take an id must run inside `inOrder`, except for `touch`.
  */

@@ -47,7 +47,8 @@ export function failIfUsed(request, error) {
   const { end, writeHead } = response;
   response.end = (/** @type {unknown[]} */ ...content) => {
     if (!mustFail()) return end.apply(response, content);
-    // Express writes its own 404 and error pages after the last handler, so none can take the error.
+    // Express writes its own 404 and error pages after the last handler, so none can take the
+    // error.
     if (!request.next) return Object.assign(response, { statusCode: 503, statusMessage: "" }).end(...content);
     replaceByError(response, error, request.next);
     return response;

@@ -77,7 +77,10 @@ class WatchSource {
     connect(this.#transport, this.#subscription, this.#options.signal, () => this.close());
   }
 
-  /** All tabs share six connections to a server, so a hidden tab gives up its own once it has a value. */
+  /**
+   * All tabs share six connections to a server, so a hidden tab gives up its own once it has a
+   * value.
+   */
   #followPage = () => {
     const [{ feeds }, subscription] = [this.#transport, this.#subscription];
     const shouldPause = Boolean(this.#page?.hidden) && subscription.etag !== "";

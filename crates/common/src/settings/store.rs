@@ -69,7 +69,8 @@ impl StoreSettings {
     /// # Errors
     /// Fails if the region or the endpoint is malformed, or the bucket is of S3 Express.
     pub fn address(&self, bucket: &str, variable: impl Fn(&str) -> Option<String>) -> Result<BucketAddress, String> {
-        // Only directory buckets may have this suffix. They need `CreateSession`, and list unordered.
+        // Only directory buckets may have this suffix. They need `CreateSession`, and list
+        // unordered.
         if bucket.ends_with("--x-s3") {
             return Err(format!("{bucket} is an S3 Express directory bucket: use a general purpose bucket"));
         }

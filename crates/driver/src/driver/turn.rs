@@ -194,7 +194,8 @@ impl<H: Host> Driver<H> {
             return Next;
         }
         if std::mem::take(&mut self.wants_log) {
-            // The read may have ended the last connection. The tick shows whether it is still needed.
+            // The read may have ended the last connection. The tick shows whether it is still
+            // needed.
             self.log.stop();
             self.next_tick = Some(now.wall);
         }

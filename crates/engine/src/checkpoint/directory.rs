@@ -135,8 +135,8 @@ impl DirectoryStore {
         self.0.lock.try_writing()
     }
 
-    /// Loads several stores as one. A corrupt file does not count if any of them has an intact copy.
-    /// This call blocks on disk I/O.
+    /// Loads several stores as one. A corrupt file does not count if any of them has an intact
+    /// copy. This call blocks on disk I/O.
     pub fn load_all(stores: &[Self]) -> Loaded {
         let mut contents = Contents::default();
         for store in stores {

@@ -43,7 +43,8 @@ impl StoreHarness {
         }
     }
 
-    /// Like `import` with `replace`. Takes the position before the lines, and returns the one after.
+    /// Like `import` with `replace`. Takes the position before the lines, and returns the one
+    /// after.
     fn replace(&mut self, replica: usize, lines: &[String], after: String) -> String {
         let path = format!("/v1/import?replace=true&after={after}");
         let response = self.post(replica, &path, &json!(lines).to_string());
