@@ -14,8 +14,6 @@ export function sessionStore<Store>(
 export interface SessionStoreOptions extends SessionOptions {
   /** How long an idle session lasts if its cookie has no `maxAge`. Default: one day. */
   ttlMs?: number;
-  /** @deprecated Has no effect, because a fresh read decides whether a session exists. */
-  waitMs?: number;
 }
 
 /** Returns a store for express-rate-limit. A client's window starts with its first request. */

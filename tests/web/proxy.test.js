@@ -6,7 +6,7 @@ import { request } from "node:http";
 import { test } from "node:test";
 import { promisify } from "node:util";
 import { Dayfly } from "../../clients/js/src/index.js";
-import { eventually, makeToken, nodes, serve, setting, TOKEN_KEYS, up } from "../../clients/js/test/servers.js";
+import { eventually, nodes, serve, setting, up } from "../../clients/js/test/servers.js";
 import { defaultNginx, nginx } from "./nginx.js";
 
 const NAMES = ["/about", "a//b", "a/", "x/../y", ".", "..", "50%", "%41", "why?", "a#b", "a+b &c='", "a\\b;c", "u:@ü"];
@@ -18,28 +18,27 @@ const run = async (program, ...args) => (await promisify(execFile)(program, args
 const cli = (url, ...args) => run(setting("DAYFLY"), ...args, "--url", url, "--timeout", "90");
 
 /** Runs Python statements for each `name`, with a client `db`. */
-function python(/** @type {string} */ url, /** @type {string} */ statements, names = [""], token = "") {
-  const client = "dayfly.Client(sys.argv[1], token=sys.argv[2] or None, timeout=300, deadline=300)";
-  const script = `import dayfly, sys\ndb = ${client}\nfor name in sys.argv[3:]: ${statements}`;
-  return run(setting("DAYFLY_TEST_PYTHON"), "-c", script, url, token, ...names);
+function python(/** @type {string} */ url, /** @type {string} */ statements, names = [""]) {
+  const client = "dayfly.Client(sys.argv[1], timeout=300, deadline=300)";
+  const script = `import dayfly, sys\ndb = ${client}\nfor name in sys.argv[2:]: ${statements}`;
+  return run(setting("DAYFLY_TEST_PYTHON"), "-c", script, url, ...names);
 }
 
 /**
  * Each client's way to increment the counters with the given names.
- * @type {((url: string, names: string[], token?: string) => Promise<unknown>)[]}
+ * @type {((url: string, names: string[]) => Promise<unknown>)[]}
  */
 const INCREMENTS = [
-  (url, names, token) => Promise.all(names.map((name) => new Dayfly(url, { token }).gcounter(name).increment())),
-  (url, names, token) => python(url, "db.gcounter(name).increment()", names, token),
-  async (url, names, token) => {
-    for (const name of names)
-      await cli(url, "update", "gcounter", name, "increment", ...(token ? ["--token", token] : []));
+  (url, names) => Promise.all(names.map((name) => new Dayfly(url).gcounter(name).increment())),
+  (url, names) => python(url, "db.gcounter(name).increment()", names),
+  async (url, names) => {
+    for (const name of names) await cli(url, "update", "gcounter", name, "increment");
   },
 ];
 
 /** Asserts that the database consists of exactly these counters, each with the value `count`. */
-async function assertCounters(/** @type {string} */ url, /** @type {string[]} */ names, count = 3, headers = {}) {
-  const { values } = await (await fetch(`${url}/v1/data`, { headers })).json();
+async function assertCounters(/** @type {string} */ url, /** @type {string[]} */ names, count = 3) {
+  const { values } = await (await fetch(`${url}/v1/data`)).json();
   assert.deepEqual(new Map(values.map(({ key, value }) => [key, value])), new Map(names.map((name) => [name, count])));
 }
 
@@ -90,25 +89,6 @@ for (const [kind, startProxy] of Object.entries(DECODING)) {
     for (const list of ["keys", "views", "triggers"]) {
       assert.deepEqual((await (await fetch(`${node.url}/v1/${list}`)).json())[list], []);
     }
-  });
-}
-
-for (const may of ["read,write", "read,write,admin"]) {
-  test(`a server without names in the query gets the right key or none (rights: ${may})`, async (t) => {
-    const [node] = await nodes(t, 1, "--token-keys", TOKEN_KEYS);
-    const token = makeToken("--may", may);
-    // Without its query, such a request gets the same error as at a server of an earlier version.
-    const old = await gateway(t, node.url, (target) => target.replace(/\?key=.*/, ""));
-    const names = NAMES.filter((name) => !name.startsWith("."));
-    for (const increment of INCREMENTS) await increment(old, names, token);
-    for (const startProxy of Object.values(DECODING)) {
-      const url = await startProxy(t, old);
-      for (const increment of INCREMENTS) {
-        for (const name of ["/about", "why?"])
-          await assert.rejects(increment(url, [name], token), /a proxy could change/);
-      }
-    }
-    await assertCounters(node.url, names, 3, { authorization: `Bearer ${token}` });
   });
 }
 

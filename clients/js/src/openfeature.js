@@ -44,10 +44,8 @@ export class DayflyProvider {
         status: (status, message) => this.events.emit(EVENTS[status], { message }),
       },
     );
-    // A watch is neither fresh nor subject to a function's staleness bound. A client from an older
-    // package lacks the property, and cannot report its writes.
-    const mayServeWatch =
-      Reflect.get(db, FRESH) !== undefined && !(fresh ?? Reflect.get(db, FRESH)) && !involvesFunction(db);
+    // A watch is neither fresh nor subject to a function's staleness bound.
+    const mayServeWatch = !(fresh ?? Reflect.get(db, FRESH)) && !involvesFunction(db);
     const isWatching = watch ?? !involvesFunction(db);
     this.initialize = () => (isWatching ? this.#source.start(mayServeWatch) : this.#initializeWithoutWatch());
   }

@@ -177,7 +177,7 @@ test("a logout works at a replica that its peer's writes have overfilled", async
   const command = ["node", "--broker", setting("DAYFLY_TEST_BROKER"), "--cluster", clusterName()];
   const peer = new Dayfly((await dayfly(t, command)).url, LONG_TIMEOUTS);
   const db = new Dayfly((await dayfly(t, [...command, "--store-mib", "1"])).url, LONG_TIMEOUTS);
-  const app = await site(t, db, { waitMs: 0 });
+  const app = await site(t, db);
   const user = await app.login();
   for (let index = 0; index < 19; index++) await peer.lwwregister(`filler/${index}`).set("x".repeat(60_000));
   db.session.import(peer.session.export());

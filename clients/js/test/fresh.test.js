@@ -44,10 +44,7 @@ test("the option fresh at a server that ignores it", async (t) => {
     sent.length = 0;
     // Only a fresh read can show that an unknown session does not exist.
     for (const fresh of [undefined, false]) {
-      await assert.rejects(
-        sessionStore(session, plain, { fresh, waitMs: 0 }).get("a"),
-        /drops the header dayfly-fresh/,
-      );
+      await assert.rejects(sessionStore(session, plain, { fresh }).get("a"), /drops the header dayfly-fresh/);
     }
     assert.deepEqual(sent, ["best-effort", "best-effort", undefined, "best-effort"]);
   });

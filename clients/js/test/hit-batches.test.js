@@ -75,11 +75,11 @@ test("concurrent hits", async (t) => {
     assert.deepEqual(await hit("abca"), [1, "overflow", 1, 2]);
   });
 
-  await t.test("work with a server that returns no values", async () => {
+  await t.test("read their counts if the response has no values", async () => {
     const intercept = (to, init) => fetch(to, { ...init, headers: { ...init.headers, prefer: "wait=1" } });
-    const { paths, hit } = spy(url, "old", { intercept });
+    const { paths, hit } = spy(url, "unread", { intercept });
     assert.deepEqual([await hit("aba"), await hit("ab")].flat(), [1, 1, 2, 3, 2]);
-    assert.deepEqual(paths, ["/v1/batch", "/v1/read", "/v1/group/writes"]);
+    assert.deepEqual(paths, ["/v1/batch", "/v1/read", "/v1/batch", "/v1/read"]);
   });
 
   await t.test("stay separate calls if their signals, deadlines or tokens may differ", async () => {

@@ -22,13 +22,6 @@ function stalled(url) {
   return { db: new Dayfly(url, { ...PATIENT, fetch: send }), paths, ...gate };
 }
 
-/** Behaves like a server whose groups do not keep the order of a key's writes. */
-async function withoutOrderedGroups(to, init) {
-  if (!to.includes("/v1/group/")) return fetch(to, init);
-  const response = await fetch(to, { ...init, body: JSON.stringify(JSON.parse(init.body).reverse()) });
-  return Response.json({ results: (await response.json()).results.reverse() }, response);
-}
-
 test("unawaited calls return the same as awaited ones", async (t) => {
   const { url } = await up(t, "--replicas", "1");
   const random = generator(1);
@@ -36,7 +29,6 @@ test("unawaited calls return the same as awaited ones", async (t) => {
     "in groups": {},
     "without groups": { grouping: false },
     "with a slow token callback": { token: () => sleep(random(3), "") },
-    "at a server without ordered groups": { fetch: withoutOrderedGroups },
   })) {
     await t.test(name, () => checkPrograms(new Dayfly(url, { ...PATIENT, ...options }), new Dayfly(url, PATIENT), 2));
   }

@@ -44,9 +44,9 @@ def test_a_fresh_read_sees_the_writes_of_other_clients(db: Client, urls: list[st
     asyncio.run(follow())
 
 
-def test_an_older_server_and_an_invalid_option() -> None:
-    older = httpx.MockTransport(lambda _: httpx.Response(200, json={"value": 7}, headers={"dayfly-replica": "a"}))
-    with httpx.Client(transport=older) as http:
+def test_an_stripping_server_and_an_invalid_option() -> None:
+    stripping = httpx.MockTransport(lambda _: httpx.Response(200, json={"value": 7}, headers={"dayfly-replica": "a"}))
+    with httpx.Client(transport=stripping) as http:
         counter = Client(http=http, fresh=True).gcounter("k")
         with pytest.raises(Refused) as caught:
             counter.get()

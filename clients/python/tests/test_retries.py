@@ -116,21 +116,6 @@ def test_an_oversized_view_is_not_retried() -> None:
         Script(error(507, "view_too_large"), ok()).db.view("v").get()
 
 
-def test_an_old_cluster_gets_the_write_without_a_key_and_only_once() -> None:
-    script = Script(error(409, "needs_upgrade"), Response(502))
-    with pytest.raises(OutcomeUnknown) as unknown:
-        script.counter.increment()
-    assert [bool(key) for key in script.sent("idempotency-key")] == [True, False]
-    assert unknown.value.idempotency_key is None
-
-
-def test_a_key_is_kept_if_caller_supplied_or_the_outcome_is_unknown() -> None:
-    with pytest.raises(Refused):
-        Script(error(409, "needs_upgrade")).counter.increment(idempotency_key="mine")
-    with pytest.raises(OutcomeUnknown):
-        Script(Response(502), error(409, "needs_upgrade")).counter.increment()
-
-
 def test_an_unconfirmed_write_stays_at_its_replica() -> None:
     script = Script(error(503, "unconfirmed"), error(503, "not_yet", retry=True), ok())
     script.counter.increment()

@@ -24,7 +24,7 @@ async function main() {
   await db.lwwregister("code").set(0, { expiresIn: 60 });
   clock ??= installClock();
 
-  const [code, store] = [db.lwwregister("code"), sessionStore(session, db, { waitMs: 30 })];
+  const [code, store] = [db.lwwregister("code"), sessionStore(session, db)];
   for (const ms of [MINUTE_MS, 3 * HOUR_MS, (data ? 1 : 400) * DAY_MS]) {
     const limiter = db.limiter(`logins-${ms}`, { limit: 1, windowMs: ms });
     await code.set(ms, { expiresIn: ms / 1000 });

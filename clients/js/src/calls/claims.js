@@ -29,8 +29,7 @@ export const IN_ORDER = Symbol.for("dayfly.inOrder");
  * @returns {Promise<T>}
  */
 export function inOrder(db, claims, options, task) {
-  // The client may come from an older copy of this package.
-  return Reflect.get(db, IN_ORDER)?.(claims, options, task) ?? task(0);
+  return Reflect.get(db, IN_ORDER)(claims, options, task);
 }
 
 /**

@@ -35,6 +35,6 @@ export function freshHeader({ path, write, stream, until }, fresh) {
  */
 export function freshnessError(url, request, response) {
   if (request.get(FRESH_HEADER) !== "true" || response.get(FRESH_HEADER) === "true") return undefined;
-  const remedy = `upgrade it, or make its proxy pass on the header ${FRESH_HEADER}`;
-  return new DayflyError("needs_upgrade", `${url} does not support fresh reads: ${remedy}`);
+  const remedy = `make its proxy pass on the header ${FRESH_HEADER}`;
+  return new DayflyError("needs_upgrade", `${url} did not confirm a fresh read: ${remedy}`);
 }

@@ -23,8 +23,6 @@ import { forRead, QUEUED_MS } from "./policy.js";
 
 /** The length of an operation, apart from its key. */
 const OPERATION_LENGTH = 80;
-/** How long no batch is formed after a server has returned no values, as up to 0.2.0. */
-const UNSUPPORTED_MS = 60_000;
 
 /** The hits of one request. Those on the same key add up to one operation. */
 class Batch {
@@ -83,7 +81,6 @@ export class HitBatches {
   #pacer;
   /** @type {Batch | undefined} */
   #open;
-  #unsupportedUntil = 0;
 
   constructor(/** @type {import("./transport.js").Transport} */ transport, /** @type {boolean} */ isLocal) {
     this.#transport = transport;
@@ -99,7 +96,6 @@ export class HitBatches {
    */
   add({ key, path }, hit, options) {
     if (options.signal || options.onRetry || options[QUEUED_MS] !== 0) return undefined;
-    if (!this.#open && timing.now() < this.#unsupportedUntil) return undefined;
     if (!this.#open) this.#pacer.schedule();
     const batch = (this.#open ??= new Batch(path, options));
     if (batch.options.deadlineMs !== options.deadlineMs) return undefined;
@@ -130,9 +126,8 @@ export class HitBatches {
     const [body, prefer] = [batch.operations, "return=values"];
     const request = { method: "POST", path: "/v1/batch", body, write: true, prefer, isAlone: true };
     const { values } = (await this.#transport.send(request, batch.options)).json;
-    if (values) return values;
-    this.#unsupportedUntil = timing.now() + UNSUPPORTED_MS;
-    return this.#read(batch);
+    // The server omits the values if they are too large.
+    return values ?? this.#read(batch);
   }
 
   /** @returns {Promise<Count[]>} */

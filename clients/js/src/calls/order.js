@@ -141,10 +141,6 @@ export class Ticket {
     return this.#blockers > 0 && !this.hasLeft;
   }
 
-  get hasSuccessor() {
-    return this.phases.some(({ next }) => next);
-  }
-
   /** Notes that the call has reached the front of one queue. Returns whether it may now proceed. */
   advance() {
     if (--this.#blockers > 0) return false;

@@ -278,10 +278,6 @@ export class Retries {
   /** Returns whether the call now lacks something that the server has rejected. */
   #dropUnsupportedOption() {
     const [call, { code }] = [this.#call, this.#error];
-    // Never drop a caller-supplied key: an earlier call may already have used it.
-    if (code === "needs_upgrade" && !call.inDoubt && !this.#options.idempotencyKey) {
-      return call.headers.delete("idempotency-key");
-    }
     if (code !== "confirm_forbidden" || !call.isUrgent || !call.confirm) return false;
     call.confirm = undefined;
     call.outage &&= "fail";

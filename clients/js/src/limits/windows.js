@@ -42,8 +42,7 @@ export class FixedWindow {
   /** @returns {Promise<Addition>} */
   async add(/** @type {number} */ cost, /** @type {CallOptions} */ options = {}) {
     const hit = /** @type {const} */ ({ expires_in: this.windowMs / 1000, increment: cost, ttl_if_none: true });
-    // The client may come from an older copy of this package.
-    const batched = this.handle._hitInBatch?.(hit, options);
+    const batched = this.handle._hitInBatch(hit, options);
     const count = (batched && (await batched)) ?? (await this.handle._send(hit, options)).json;
     // The response to a retry has no value if the window has ended since the first attempt.
     let endsAt = count.expires_at ?? Date.now();

@@ -40,8 +40,7 @@ export class ExpressSessions {
    * @param {import("../../express.js").SessionStoreOptions} options
    */
   constructor(db, options) {
-    const { waitMs: _, ...others } = options;
-    this.#stored = new StoredSessions(db, others);
+    this.#stored = new StoredSessions(db, options);
   }
 
   /**

@@ -8,7 +8,7 @@ import { freshnessError } from "../calls/fresh.js";
 import { Groups, isGroupable } from "./groups.js";
 import { Cancellation, sendHttp } from "./http.js";
 import { LOCAL } from "./local.js";
-import { sendNamed } from "./names.js";
+import { protectName } from "./names.js";
 import { allPreferences } from "./preferences.js";
 
 /**
@@ -134,17 +134,12 @@ export class Exchanges {
     return (grouping ?? groupsByDefault()) && !isEdgeRuntime();
   }
 
-  #exchange(/** @type {Dispatch} */ { url, call, seconds }, /** @type {Cancellation} */ cancellation) {
+  async #exchange(/** @type {Dispatch} */ { url, call, seconds }, /** @type {Cancellation} */ cancellation) {
     const { method, headers, body, stream, lane } = call;
     headers.set("prefer", allPreferences(call, seconds));
-    /** @type {(request: import("./http.js").Request, as: Call) => Promise<Result>} */
-    const exchange = async (request, as) => {
-      cancellation.check();
-      return this.#classify(url, as, await this.#send(url, request, cancellation));
-    };
-    const get = (/** @type {string} */ path) =>
-      exchange({ method: "GET", path, headers }, { method: "GET", path, headers });
-    return sendNamed(call.path, (path) => exchange({ method, path, headers, body, stream, lane }, call), get);
+    cancellation.check();
+    const request = { method, path: protectName(call.path), headers, body, stream, lane };
+    return this.#classify(url, call, await this.#send(url, request, cancellation));
   }
 
   /** @returns {Result} */

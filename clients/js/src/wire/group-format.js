@@ -6,8 +6,7 @@ import { ownPreferences, sharedPreferences } from "./preferences.js";
 /**
  * @typedef {import("../calls/cluster.js").Call} Call
  * @typedef {{status: number, body?: unknown, context?: string}} CallResult
- * @typedef {{results: CallResult[], ordered?: boolean}} GroupBody `ordered` says that the server
- * applies no write of a group after it has deferred an earlier one to the same key.
+ * @typedef {{results: CallResult[]}} GroupBody
  */
 
 const CALL_HEADERS = ["idempotency-key", "dayfly-retry", "dayfly-observed"];

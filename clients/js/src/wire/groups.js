@@ -33,8 +33,6 @@ export class Groups {
   #open = [];
   /** @type {Map<string, number>} Until when a URL gets no groups. */
   #unsupported = new Map();
-  /** @type {Map<string, boolean>} Whether the latest group at a URL was marked as `ordered`. */
-  #isOrdered = new Map();
 
   /**
    * @param {import("./http.js").Send} send
@@ -59,7 +57,7 @@ export class Groups {
   /** Puts a write behind the earlier ones on its keys, or returns undefined if that is not safe. */
   follow(/** @type {object} */ earlier, /** @type {Dispatch} */ dispatch) {
     const group = this.#open.find((open) => open === earlier);
-    if (!group?.accepts(dispatch, sharedHeaders(dispatch.call)) || !this.#isOrdered.get(dispatch.url)) return undefined;
+    if (!group?.accepts(dispatch, sharedHeaders(dispatch.call))) return undefined;
     return this.#join(group, dispatch);
   }
 
@@ -101,7 +99,7 @@ export class Groups {
     const members = group.pending();
     if (members.length === 0) return;
     // A lone call continues in its own asynchronous context.
-    if (members.length === 1 && !this.#mustLearnOrder(members[0].dispatch)) return members[0].resolve(undefined);
+    if (members.length === 1) return members[0].resolve(undefined);
     group.startTimer();
     const calls = members.map(({ dispatch }) => dispatch.call);
     this.track(this.#exchange(group, calls)).then(
@@ -117,11 +115,6 @@ export class Groups {
     );
   }
 
-  /** Only the response to a group shows whether the writes that wait behind this one may share one. */
-  #mustLearnOrder(/** @type {Dispatch} */ { url, call }) {
-    return !this.#isOrdered.has(url) && call.write && call.ticket?.hasSuccessor;
-  }
-
   /** @returns {Promise<(Reply | undefined)[]>} */
   async #exchange(/** @type {Group} */ group, /** @type {Call[]} */ calls) {
     const { url, seconds } = group.first;
@@ -129,10 +122,7 @@ export class Groups {
     const { status, headers, text = "" } = reply;
     if (status >= 500 || status === 429 || status === 408) return calls.map(() => reply);
     const body = status === 200 ? parseBody(text, this.#parse) : undefined;
-    if (body?.results.length === calls.length) {
-      this.#isOrdered.set(url, body.ordered === true);
-      return body.results.map((result) => toReply(result, headers));
-    }
+    if (body?.results.length === calls.length) return body.results.map((result) => toReply(result, headers));
     if (status !== 401 && !text.includes('"confirm_forbidden"'))
       this.#unsupported.set(url, timing.now() + UNSUPPORTED_MS);
     // Nothing was applied, and each call gets its own error if the cause was not the route.

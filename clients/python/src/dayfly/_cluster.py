@@ -19,7 +19,7 @@ from ._full_windows import FullWindows
 from ._groups import GroupedCall
 from ._held_hits import HeldHits
 from ._keys import KeySource
-from ._names import PROBE_TYPE, UNSAFE_PATH, query_form
+from ._names import query_form
 from ._outage import OutageDetector
 from ._permits import Lane
 from ._values import Fresh, check_fresh
@@ -68,8 +68,6 @@ class Request:
     is_write: bool = False
     # Whether some attempt at this write may have been applied.
     in_doubt: bool = False
-    # Whether the client chose the idempotency key.
-    has_generated_key: bool = False
     # Replaces the URL of the replica.
     base: str | None = None
     # For a poll of shared watches, the seconds for which the replica may hold it.
@@ -135,11 +133,6 @@ class Failure:
     def is_silence(self) -> bool:
         """Whether the attempt got no response, or only a proxy's error."""
         return self.code is None and self.replica is None and (self.status or 500) >= 500
-
-    @property
-    def is_unknown_route(self) -> bool:
-        # Servers require the admin right for unknown paths.
-        return self.code == "no_such_path" or (self.code == "forbidden" and 'admin for "/v1/' in self.message)
 
 
 @dataclass
@@ -208,7 +201,9 @@ class Cluster:
         began = time.monotonic()
         headers = yield from self._headers(request.headers | headers)
         outcome = yield from self._send_grouped(index, request, headers, limit)
-        outcome = outcome or (yield from self._send_named(index, request, headers, limit))
+        if outcome is None:
+            target = query_form(request.path) or request.path
+            outcome = yield from self._send(request.base or self.urls[index], target, request, headers, limit)
         if request.base or (isinstance(outcome, Failure) and outcome.was_queued):
             return outcome
         if isinstance(outcome, Failure) and outcome.is_silence:
@@ -267,26 +262,6 @@ class Cluster:
             self.ungrouped_until[index] = time.monotonic() + _UNGROUPED_SECONDS
         # After a rejection, each call gets its own error if the cause was not the route.
         return [replace(failure) if failure.is_transient else None for _ in calls]
-
-    def _send_named(
-        self, index: int, request: Request, headers: dict[str, str], limit: float
-    ) -> Plan[Success | Failure]:
-        base, named = request.base or self.urls[index], query_form(request.path)
-        outcome = yield from self._send(base, named or request.path, request, headers, limit)
-        if not (named and isinstance(outcome, Failure) and outcome.is_unknown_route):
-            return outcome
-        # Servers of earlier versions accept names only in the path, which is safe if it reaches
-        # them unchanged.
-        path = f"/v1/data/{PROBE_TYPE}/k"
-        probe = yield from self._send(base, path, Request("GET", path), (yield from self._headers({})), limit)
-        if isinstance(probe, Failure) and probe.is_transient:
-            return probe
-        if isinstance(probe, Failure) and probe.code == "unknown_type" and PROBE_TYPE in probe.message:
-            return (yield from self._send(base, request.path, request, headers, limit))
-        # Views and triggers can really need the admin right.
-        if outcome.code == "forbidden" and not named.startswith("/v1/data/"):
-            return outcome
-        return Failure(UNSAFE_PATH, 400, "bad_key", is_transient=False)
 
     def is_running(self, index: int, limit: float = _HEALTH_CHECK_SECONDS) -> Plan[bool]:
         """Returns whether the replica responds promptly to a request that needs no broker."""

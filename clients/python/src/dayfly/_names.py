@@ -6,13 +6,6 @@ query string alone.
 
 import re
 
-# An unknown data type, which the server's error message quotes as it was received.
-PROBE_TYPE = "%2F%2E%3F%25%5C"
-UNSAFE_PATH = (
-    "a proxy could change this name in the URL path, and the server does not accept it in the query: "
-    "check the URL, upgrade the server, or make the proxy pass URLs unchanged"
-)
-
 
 def query_form(path: str) -> str | None:
     """Moves the name at the end of `path` to a query, or returns None if the path is safe."""

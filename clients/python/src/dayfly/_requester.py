@@ -64,7 +64,6 @@ class Requester:
         key = own.text if own else options.get("idempotency_key")
         if key is not None:
             request.headers[KEY] = key
-        request.has_generated_key = own is not None
         if not own and request.headers.get(KEY, "").startswith(SEQUENCED):
             # The caller may be retrying a write with the key from an earlier error.
             mark_retry(request)

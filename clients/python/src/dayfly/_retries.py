@@ -45,7 +45,7 @@ _URGENT_BACKOFF_SECONDS_MAX = 0.2
 # Starts the message with which a replica rejects a request that must fail in an outage.
 _BROKER_AWAY = "503 no_replica: the broker cannot be reached"
 _MAY_BE_OUTDATED = "503 no_replica: this replica may lack recent writes"
-_NOT_FRESH = 'this server is too old for fresh reads: upgrade it, or use fresh="best-effort"'
+_NOT_FRESH = f"the server did not confirm a fresh read: make its proxy pass on the header {FRESH}"
 
 
 @dataclass
@@ -219,15 +219,9 @@ class Retries:
     def _drop_unsupported_option(self, failure: Failure) -> bool:
         """Returns whether the request now lacks something that the server has rejected."""
         request = self._request
-        if request.in_doubt:
+        if request.in_doubt or not (failure.code == "confirm_forbidden" and request.is_urgent and request.confirm):
             return False
-        # Never drop a caller-supplied key: the caller may retry the call with it.
-        if failure.code == "needs_upgrade" and request.has_generated_key and KEY in request.headers:
-            del request.headers[KEY]
-        elif failure.code == "confirm_forbidden" and request.is_urgent and request.confirm:
-            request.confirm, request.outage = None, request.outage and "fail"
-        else:
-            return False
+        request.confirm, request.outage = None, request.outage and "fail"
         self._failures.clear()
         return True
 
