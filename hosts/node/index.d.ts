@@ -62,8 +62,9 @@ export interface InvocationOptions<A extends unknown[]> {
   waitUntil?: (suspended: Promise<void>, ...parameters: A) => unknown;
 }
 
-/** The client's options for tokens, `headers` and `fetch` have no effect. */
-export interface EmbeddedOptions extends Options, Optional<Settings> {
+type NetworkOption = "token" | "fetchToken" | "tokenHeader" | "headers" | "fetch";
+
+export interface EmbeddedOptions extends Omit<Options, NetworkOption>, Optional<Settings> {
   /** Supplies the missing settings and the `AWS_*` variables. Default: `process.env`. */
   env?: Record<string, string | undefined>;
   /** `invocations` if the platform may freeze the process between requests. Lambda implies it. */
@@ -138,7 +139,6 @@ export interface Settings {
   logLevel: "off" | "error" | "warn" | "info" | "debug" | "trace";
   logFormat: "text" | "json";
   fillMs: number;
-  fillSeconds: number;
   linger: string | number;
   /**
    * With a bucket, how old the data of a read may be. If set, reads fail while the bucket is

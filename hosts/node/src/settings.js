@@ -14,8 +14,6 @@ const CLIENT_OPTIONS = [
   "exactNumbers",
   "fresh",
 ];
-/** Accepted so that the options of a remote client can be reused. They have no effect. */
-const NETWORK_OPTIONS = ["token", "fetchToken", "tokenHeader", "headers", "fetch"];
 
 /** @param {import("../index.js").EmbeddedOptions} options */
 export function splitOptions(options, defaultEnv = process.env) {
@@ -35,7 +33,7 @@ export function splitOptions(options, defaultEnv = process.env) {
   /** @type {[string, string][]} */
   const settings = [];
   for (const [name, value] of Object.entries(rest)) {
-    if (value === undefined || NETWORK_OPTIONS.includes(name)) continue;
+    if (value === undefined) continue;
     if (CLIENT_OPTIONS.includes(name)) client[name] = value;
     else settings.push([name.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`), toText(name, value)]);
   }

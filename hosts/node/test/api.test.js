@@ -151,12 +151,14 @@ test("a loop of reads lets timers run", async (t) => {
 });
 
 test("options override variables, and invalid ones are named", async (t) => {
-  const db = await open(t, { env: { DAYFLY_CLUSTER: "shop", DAYFLY_NAME: "a" }, name: "b", token: "unused" });
+  const db = await open(t, { env: { DAYFLY_CLUSTER: "shop", DAYFLY_NAME: "a" }, name: "b" });
   const { cluster, name } = await db.status();
   assert.deepEqual([cluster, name], ["shop", "b"]);
   for (const [options, message] of [
     ["http://127.0.0.1:8080", /options instead of a URL/],
     [{ brokr: "x" }, /brokr/],
+    [{ token: "x" }, /token/],
+    [{ fetch }, /fetch/],
     [{ storeMib: 0 }, /store-mib/],
     [{ cluster: {} }, /cluster must be/],
     [{ deadlineMs: -1 }, /deadlineMs/],
