@@ -6,11 +6,16 @@ import { KeyvDayfly } from "dayfly/keyv";
 import { DayflyProvider } from "dayfly/openfeature";
 import { useWatch } from "dayfly/react";
 import { makeKey, makeToken } from "dayfly/tokens";
-import type { KeyvStoreAdapter } from "keyv";
+import Keyv from "keyv";
+import type { KeyvStoreAdapter } from "keyv5";
 
 export function install(db: Dayfly): KeyvStoreAdapter {
   OpenFeature.setProvider(new DayflyProvider(db, { fresh: "best-effort" }));
   return new KeyvDayfly(db);
+}
+
+export function cacheInKeyv6(db: Dayfly): Keyv[] {
+  return [new Keyv(new KeyvDayfly(db), { namespace: "users" }), new Keyv({ store: new KeyvDayfly(db) })];
 }
 
 export function useNames(db: Dayfly): string[] {

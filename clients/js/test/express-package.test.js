@@ -31,8 +31,8 @@ test("dayfly/express works from strict TypeScript, as an ES module and as Common
   runNode(project, `${CLIENT}node_modules/typescript/bin/tsc`, "--strict", "--module", "node16", "app.cts", "app.mts");
 
   const database = await up(t, "--replicas", "1");
-  // Without this flag, newer versions of Node would load the ES module in both cases.
-  const flags = process.features.require_module ? ["--no-experimental-require-module"] : [];
+  // Without this flag, Node would load the ES module in both cases.
+  const flags = ["--no-require-module"];
   for (const file of ["app.cjs", "app.mjs"]) {
     const options = { cwd: project, ready: /"port":(\d+)}/ };
     const { url: port } = await start(t, process.execPath, [...flags, file, database.url], options);

@@ -22,13 +22,13 @@ test("the packed client", async (t) => {
   writeFileSync(`${cwd}/package.json`, "{}");
   npm("install", `./${npm("pack", ROOT).split("\n").at(-1)}`);
 
-  await t.test("works from CommonJS, whether or not Node can require an ES module", async (t) => {
+  await t.test("works from CommonJS, whether or not the loader can require an ES module", async (t) => {
     const { url } = await up(t);
     const script = `const counter = new (require("dayfly").Dayfly)("${url}").gcounter(String(process.pid));
       const { sessionStore } = require("dayfly/express");
       Promise.all([counter.until(1), counter.increment()]).then((all) => console.log(all.join(), typeof sessionStore));`;
-    const older = process.features.require_module ? ["--no-experimental-require-module"] : [];
-    for (const flags of [[], older]) assert.equal(run(process.execPath, ...flags, "-e", script), "1,1 function");
+    for (const flags of [[], ["--no-require-module"]])
+      assert.equal(run(process.execPath, ...flags, "-e", script), "1,1 function");
   });
 
   await t.test("compiles in strict TypeScript, as an ES module and as CommonJS", () => {

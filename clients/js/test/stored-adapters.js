@@ -10,7 +10,7 @@ import { DayflyProvider } from "dayfly/openfeature";
 import express from "express";
 import { rateLimit } from "express-rate-limit";
 import session from "express-session";
-import Keyv from "keyv";
+import Keyv from "keyv5";
 import { serve } from "./servers.js";
 
 export const EXPORT = "js.jsonl";

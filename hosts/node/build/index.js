@@ -1,18 +1,17 @@
 // Writes generated/ (the transpiled components and a copy of the client) and dist/ (the CommonJS
-// copy, for Jest and Node before 20.19). `cargo xtask package embedded` runs this script. Without
-// the components, it writes only what the type checker needs.
+// copy, for Jest). `cargo xtask package embedded` runs this script. Without the components, it
+// writes only what the type checker needs.
 
 import { createHash } from "node:crypto";
 import { mkdirSync, readdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { deflateSync } from "node:zlib";
-import ts from "typescript";
+import { transformSync } from "esbuild";
 import { transpileComponent } from "./bindings.js";
 
 const CLIENT = "../../clients/js";
 const PAGE = "../../crates/server/page";
-const compilerOptions = { module: ts.ModuleKind.CommonJS, target: ts.ScriptTarget.ES2022, esModuleInterop: true };
 
 const INSTANTIATE = `export function instantiate(
   compile: (file: string) => WebAssembly.Module | undefined,
@@ -101,8 +100,8 @@ function writeModule(/** @type {string} */ path, /** @type {string} */ source) {
 }
 
 function writeCommonJs(/** @type {string} */ path, /** @type {string} */ source) {
-  const options = { compilerOptions, fileName: path };
-  write(`dist/${path}`, path.endsWith(".js") ? ts.transpileModule(source, options).outputText : source);
+  const options = { format: "cjs", platform: "node", sourcefile: path };
+  write(`dist/${path}`, path.endsWith(".js") ? transformSync(source, options).code : source);
 }
 
 /** Replaces a file atomically, since a running test may be loading the package. */

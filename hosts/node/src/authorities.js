@@ -1,7 +1,7 @@
 // The certificate authorities that TLS connections trust.
 
 import { X509Certificate } from "node:crypto";
-import { existsSync, readFileSync, statSync } from "node:fs";
+import { readFileSync, statSync } from "node:fs";
 import { loadTls } from "./lazy.cjs";
 
 const CONTEXTS_MAX = 8;
@@ -45,11 +45,7 @@ function isUsable(/** @type {string} */ path) {
 /** Returns Node's authorities plus those in the files, or undefined if there are no files. */
 export function authorities(/** @type {(string | undefined)[]} */ files) {
   const added = files.flatMap((path) => (path ? [readAuthority(path)] : []));
-  if (added.length === 0) return undefined;
-  // Node ignores this variable for a connection that has its own list.
-  const extra = process.env.NODE_EXTRA_CA_CERTS;
-  if (extra && existsSync(extra)) added.push(readFileSync(extra, "utf8"));
-  return [...loadTls().rootCertificates, ...added];
+  return added.length === 0 ? undefined : [...loadTls().getCACertificates(), ...added];
 }
 
 /**

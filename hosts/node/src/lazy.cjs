@@ -16,7 +16,7 @@ exports.loadInlined = () => require("../generated/inlined.cjs");
  * @param {() => T} load
  */
 function withRequire(load) {
-  if (module.path || "require" in globalThis) return load();
+  if (/** @type {NodeJS.Module} */ (module).path || "require" in globalThis) return load();
   Reflect.set(globalThis, "require", process.getBuiltinModule);
   try {
     return load();

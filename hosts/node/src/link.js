@@ -1,5 +1,5 @@
 // Instantiates the replica and the runtime component, and links them in JavaScript. Composing them
-// ahead of time would need WebAssembly's multiple memories, which Node 20 lacks.
+// ahead of time would make jco create a task for every call, which a read cannot afford.
 
 import { instantiate as instantiateHost } from "../generated/host.js";
 import { instantiate as instantiateReplica } from "../generated/replica.js";

@@ -28,26 +28,26 @@ export class GuestMemory {
   }
 
   readString(/** @type {number} */ pointer, /** @type {number} */ length) {
-    return this.#current(pointer).toString(undefined, pointer, pointer + length);
+    return this.#current().toString(undefined, pointer, pointer + length);
   }
 
   /** Returns the address of the copy. */
   writeString(/** @type {string} */ text, /** @type {Realloc} */ realloc) {
     const length = Buffer.byteLength(text);
     const pointer = realloc(0, 0, 1, length);
-    this.#current(pointer).write(text, pointer, length);
+    this.#current().write(text, pointer, length);
     this.writtenBytes = length;
     return pointer;
   }
 
   readBytes(/** @type {number} */ pointer, /** @type {number} */ length) {
     const copy = Buffer.allocUnsafe(length);
-    this.#current(pointer).copy(copy, 0, pointer, pointer + length);
+    this.#current().copy(copy, 0, pointer, pointer + length);
     return copy;
   }
 
   writeBytes(/** @type {Uint8Array} */ bytes, /** @type {number} */ pointer) {
-    if (bytes.length > 0) this.#current(pointer).set(bytes, pointer);
+    if (bytes.length > 0) this.#current().set(bytes, pointer);
   }
 
   /**
@@ -55,7 +55,7 @@ export class GuestMemory {
    * @returns {Span}
    */
   span(/** @type {number} */ pointer, /** @type {number} */ byteLength) {
-    this.#current(pointer);
+    this.#current();
     return { view: this.#view, pointer, byteLength };
   }
 
@@ -68,7 +68,7 @@ export class GuestMemory {
   }
 
   copySpan(/** @type {Span} */ { view, pointer: from, byteLength }, /** @type {number} */ to) {
-    const bytes = this.#current(to);
+    const bytes = this.#current();
     if (byteLength > SHORT_LENGTH) return bytes.set(new Uint8Array(view.buffer, from, byteLength), to);
     const target = this.#view;
     let at = 0;
@@ -87,9 +87,7 @@ export class GuestMemory {
     this.#free = undefined;
   }
 
-  #current(pointer = 0) {
-    // The bindings read addresses as signed integers.
-    if (pointer < 0) throw new RangeError("the replica needs more than 2 GiB of memory");
+  #current() {
     // Growing the memory detaches its buffer, which empties the views.
     if (this.#bytes.length === 0) {
       this.#bytes = Buffer.from(this.#memory.buffer);

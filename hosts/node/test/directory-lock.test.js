@@ -13,12 +13,6 @@ const inUse = (pid = process.pid) => ({ message: new RegExp(`in use by process $
 const IMPATIENT = { env: {}, logLevel: "off", deadlineMs: 5000 };
 const sockets = (/** @type {string} */ data) => readdirSync(data).filter((name) => name.startsWith("."));
 
-function withResolvers() {
-  let resolve;
-  const promise = new Promise((settle) => (resolve = settle));
-  return { promise, resolve };
-}
-
 /** Runs a module that has imported `connect`, and returns the process and its first line. */
 async function start(/** @type {import("node:test").TestContext} */ t, /** @type {string} */ source) {
   const file = `${scratchDirectory()}/main.mjs`;
@@ -41,7 +35,7 @@ test("a directory is locked until its replica is closed", async (t) => {
 });
 
 test("a new replica waits for its predecessor's directory", async (t) => {
-  const [data, { promise: isWaiting, resolve }] = [scratchDirectory(), withResolvers()];
+  const [data, { promise: isWaiting, resolve }] = [scratchDirectory(), Promise.withResolvers()];
   const first = await open(t, { data });
   const second = open(t, { data, logLevel: "warn", log: (_, message) => resolve(message) });
   assert.match(await Promise.race([isWaiting, second]), /^waiting, because .* is in use/);

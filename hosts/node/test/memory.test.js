@@ -22,5 +22,13 @@ test("seeded strings are copied as TextEncoder encodes them, while the memory gr
     assert.equal(other.readString(copy, other.writtenBytes), text.toWellFormed());
     assert.equal(guest.view().buffer, memory.buffer);
   }
-  assert.throws(() => guest.writeString("a", () => 1 << 31), /2 GiB/);
+});
+
+test("addresses above 2 GiB are usable", () => {
+  const [guest, high] = [new GuestMemory(), 2 ** 31 + 8];
+  guest.attach(new WebAssembly.Memory({ initial: 2 ** 15 + 1 }));
+  guest.writeString("é", () => high);
+  guest.copySpan(guest.span(high, 2), high + 2);
+  guest.writeBytes(guest.readBytes(high, 2), high + 4);
+  assert.equal(guest.readString(high, 6), "ééé");
 });

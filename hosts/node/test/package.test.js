@@ -14,9 +14,8 @@ test("the packed package", async (t) => {
   writeFileSync(`${cwd}/package.json`, "{}");
   installTarball(cwd);
 
-  await t.test("works from CommonJS, whether or not Node can require an ES module", () => {
-    const older = process.features.require_module ? ["--no-experimental-require-module"] : [];
-    for (const flags of [[], older]) {
+  await t.test("works from CommonJS, whether or not the loader can require an ES module", () => {
+    for (const flags of [[], ["--no-require-module"]]) {
       const script = `require("dayfly-embedded").connect(${JSON.stringify(newCluster())}).then(async (db) => {
         console.log(await db.gcounter("n").increment(), typeof require("dayfly-embedded/express").sessionStore);
         await db.close();

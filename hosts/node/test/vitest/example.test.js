@@ -1,4 +1,4 @@
-// Runs the example's tests in Cloudflare's Vitest integration, which needs Node 22.
+// Runs the example's tests in Cloudflare's Vitest integration.
 
 import assert from "node:assert/strict";
 import { copyFileSync, cpSync, symlinkSync } from "node:fs";

@@ -44,7 +44,7 @@ test("the example, with the packed package", async (t) => {
     const source = readFileSync(`${cwd}/worker.js`, "utf8").replace("async fetch(request", "$&: Request");
     writeFileSync(`${cwd}/typed.ts`, source + bindings);
     const flags = "--strict --noEmit --target es2022 --lib es2022 --module nodenext".split(" ");
-    const types = `${ROOT}/node_modules/@cloudflare/workers-types/latest/index.d.ts`;
+    const types = `${ROOT}/node_modules/@cloudflare/workers-types/index.d.ts`;
     runIn(cwd, `${ROOT}/node_modules/.bin/tsc`, ...flags, types, "typed.ts");
   });
 });

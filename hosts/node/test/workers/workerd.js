@@ -105,7 +105,7 @@ function configuration(cwd, names, ports, options) {
     );`;
 }
 
-function service(name, { vars = {}, date = "2026-04-01", hasHome = true }) {
+function service(name, { vars = {}, date = "2027-01-01", hasHome = true }) {
   const classes = Object.entries(hasHome ? { DAYFLY: "ObservedHome", COUNTER: "PlainCounter" } : {});
   const bindings = [
     ...Object.entries(vars).map(([key, value]) => `(name = "${key}", json = ${JSON.stringify(JSON.stringify(value))})`),

@@ -40,7 +40,7 @@ Resources:
     Properties:
       CodeUri: function
       Handler: app.handler
-      Runtime: nodejs24.x
+      Runtime: nodejs26.x
       Architectures: [!Ref Architecture]
       # The handler and the replica share this memory.
       MemorySize: 512
