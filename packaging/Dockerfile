@@ -1,5 +1,5 @@
 # Build from the repository root: docker build -f packaging/Dockerfile -t dayfly:0.4.0 .
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.100-bookworm AS build
 WORKDIR /usr/src/dayfly
 COPY . .
 RUN cargo xtask build && strip target/release/dayfly \

@@ -12,6 +12,7 @@ mod bindings {
     wit_bindgen::generate!({ path: "../wit", world: "overlaid-replica", generate_all });
 }
 mod conversion;
+#[cfg(target_family = "wasm")]
 mod memory;
 
 use std::cell::{Cell, RefCell};

@@ -7,7 +7,7 @@ use std::{env, fs};
 
 const FILE: &str = "dayfly-replica.wasm";
 /// The inputs of the component, relative to the workspace.
-const SOURCES: [&str; 13] = [
+const SOURCES: [&str; 12] = [
     "Cargo.lock",
     "Cargo.toml",
     "component/Cargo.toml",
@@ -19,7 +19,6 @@ const SOURCES: [&str; 13] = [
     "wit",
     "rust-toolchain.toml",
     "xtask/src/component.rs",
-    "xtask/src/debian.rs",
     "xtask/src/toolchain.rs",
 ];
 
@@ -68,6 +67,6 @@ fn build(root: &Path, out: &Path) -> PathBuf {
 /// therefore share the outer target directory, so that `build`, `check` and xtask compile the
 /// component only once.
 fn target_directory(out: &Path) -> PathBuf {
-    let profile = out.ancestors().nth(3).filter(|it| it.ends_with("debug") || it.ends_with("release"));
-    profile.and_then(Path::parent).map_or_else(|| out.join("target"), Path::to_owned)
+    let builds = out.ancestors().find(|it| it.ends_with("debug/build") || it.ends_with("release/build"));
+    builds.and_then(|it| it.ancestors().nth(2)).map_or_else(|| out.join("target"), Path::to_owned)
 }

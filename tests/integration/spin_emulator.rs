@@ -152,7 +152,7 @@ fn guest() -> Vec<u8> {
     let package = resolve.push_str("guest.wit", WORLD).expect("the WIT is valid");
     let world = resolve.select_world(&[package], Some("guest")).expect("the world exists");
     let mut module = wat::parse_str(GUEST).expect("the WAT is valid");
-    embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8).expect("the world is sound");
+    embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8, false).expect("the world is sound");
     ComponentEncoder::default()
         .validate(true)
         .module(&module)

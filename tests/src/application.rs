@@ -323,13 +323,9 @@ fn package() -> Result<PathBuf> {
         .into())
 }
 
-/// Returns the command for `spin-emulator`, which cargo builds next to the test's directory.
+/// Returns the command for `spin-emulator`.
 fn emulator_command() -> Result<Command> {
-    let test_binary = env::current_exe()?;
-    let mut directories = test_binary.ancestors().skip(1).take(2);
-    let file = directories.find_map(|directory| Some(directory.join("spin-emulator")).filter(|file| file.is_file()));
-    let file = file.context("no program `spin-emulator` beside this test: run the tests by `cargo xtask test --ci`")?;
-    let mut command = Command::new(file);
+    let mut command = Command::new(crate::process::built_program("spin-emulator")?);
     let package = package()?;
     command.arg("--compiled").arg(package.with_file_name("compiled")).arg("--from").arg(package);
     Ok(command)

@@ -27,6 +27,7 @@ use tokio::runtime::Runtime as Tokio;
 pub use self::code::{FunctionCode, PYTHON_VARIABLE, layer_directory};
 use crate::node::broker_url;
 use crate::platform::Pid;
+use crate::process::built_program;
 use crate::status::StatusResponse;
 
 /// The time limit of an invocation, including the time that the function keeps running after its
@@ -57,17 +58,9 @@ fn start_tokio(threads: usize) -> Tokio {
 }
 
 /// Returns the path of the `bootstrap` binary: `DAYFLY_BOOTSTRAP` if set, otherwise the binary that
-/// cargo built next to the test's directory.
+/// cargo built.
 pub fn bootstrap_file() -> Result<PathBuf> {
-    if let Some(path) = env::var_os("DAYFLY_BOOTSTRAP") {
-        return Ok(path.into());
-    }
-    let test_binary = env::current_exe()?;
-    let mut directories = test_binary.ancestors().skip(1).take(2);
-    let file = directories.find_map(|directory| Some(directory.join("bootstrap")).filter(|file| file.is_file()));
-    file.context(
-        "no program `bootstrap` beside this test: build it with `cargo xtask test`, or name it in DAYFLY_BOOTSTRAP",
-    )
+    env::var_os("DAYFLY_BOOTSTRAP").map_or_else(|| built_program("bootstrap"), |path| Ok(path.into()))
 }
 
 /// Returns a directory with the precompiled component. Uses the directory of `bootstrap` if it has

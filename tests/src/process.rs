@@ -17,15 +17,17 @@ use serde_json::Value;
 const POLL: Duration = Duration::from_millis(20);
 
 /// Returns the path of the `dayfly` binary: `DAYFLY_PROGRAM` if set, otherwise the binary that
-/// cargo built next to the test's directory.
+/// cargo built.
 pub fn program_file() -> Result<PathBuf> {
-    if let Some(path) = env::var_os("DAYFLY_PROGRAM") {
-        return Ok(path.into());
-    }
+    env::var_os("DAYFLY_PROGRAM").map_or_else(|| built_program("dayfly"), |path| Ok(path.into()))
+}
+
+/// Returns a binary of this test's cargo profile. It is in the profile's directory, and a test is
+/// some levels below that.
+pub fn built_program(name: &str) -> Result<PathBuf> {
     let test_binary = env::current_exe()?;
-    let directories = test_binary.ancestors().skip(1).take(2);
-    let file = directories.map(|directory| directory.join("dayfly")).find(|file| file.is_file());
-    file.context("no program `dayfly` beside this test: build it with `cargo build`, or name it in DAYFLY_PROGRAM")
+    let file = test_binary.ancestors().map(|directory| directory.join(name)).find(|file| file.is_file());
+    file.with_context(|| format!("the program `{name}` is not built: run the tests with `cargo xtask test --ci`"))
 }
 
 /// A running `dayfly` process. Dropping it kills the process.

@@ -15,7 +15,6 @@ use crate::object_stores;
 use crate::program::DayflyBinary;
 use crate::rabbitmq::RabbitMq;
 use crate::spin::SpinPackage;
-use crate::toolchain::{self, Toolchain, ToolchainKind};
 use crate::workspace::Workspace;
 
 /// Benchmarks operations, natively and through the component.
@@ -87,28 +86,26 @@ impl BenchArgs {
     }
 }
 
-pub fn run(workspace: &Workspace, forced: Option<ToolchainKind>, args: &BenchArgs) -> Result<()> {
-    let toolchain = &Toolchain::find(workspace, forced)?;
+pub fn run(workspace: &Workspace, args: &BenchArgs) -> Result<()> {
     // Both commands select the same packages, so that they share their dependencies.
     let cargo_on_tests = |subcommand| {
         let mut cargo = workspace.cargo();
         cargo.args([subcommand, "--package", "dayfly-benches", "--package", "dayfly-spin-emulator"]);
-        cargo.env(toolchain::VARIABLE, toolchain.name());
         cargo
     };
     for bench in BENCHES.into_iter().filter(|bench| args.selects(bench)) {
         if bench == EMBEDDED {
-            run_embedded(workspace, toolchain, args)?;
+            run_embedded(workspace, args)?;
             continue;
         }
         let mut cargo = cargo_on_tests("bench");
         cargo.args(["--bench", bench, "--"]).args(args.arguments());
         if [LAMBDA, BUCKET].contains(&bench) {
             let packager = Packager::new(workspace, Bootstrap::Deployed);
-            let zip = packager.build(forced, PackageArchitecture::X86_64)?;
+            let zip = packager.build(PackageArchitecture::X86_64)?;
             packager.export_to(&zip, &mut cargo)?;
             cargo.env(ZIP_VARIABLE, &zip);
-            embedded::build(workspace, toolchain)?;
+            embedded::build(workspace)?;
         }
         if bench == BUCKET {
             ensure!(object_stores::export_to(workspace, &mut cargo)?, "this benchmark {}", object_stores::MISSING);
@@ -117,13 +114,13 @@ pub fn run(workspace: &Workspace, forced: Option<ToolchainKind>, args: &BenchArg
             debian::install_servers("the tools for the HTTP benchmark", &HTTP_TOOLS.join(" "))?;
         }
         if [HTTP, WATCHES, COSTS].contains(&bench) {
-            DayflyBinary::build(workspace, forced, &[])?;
+            DayflyBinary::build(workspace, &[])?;
         }
         if bench == SPIN {
             // `--examples` enables the features of dev-dependencies, as `cargo bench` does.
             command::run(cargo_on_tests("build").args(["--release", "--examples", "--bin", "spin-emulator"]))?;
-            let component = BuiltComponent::build(workspace, toolchain)?;
-            SpinPackage::package_all(workspace, toolchain, &component)?[0].export_to(&mut cargo);
+            let component = BuiltComponent::build(workspace)?;
+            SpinPackage::package_all(workspace, &component)?[0].export_to(&mut cargo);
         }
         // The broker stops when it is dropped, even if the benchmark fails.
         let needs_broker = ![OPERATIONS, WATCHES, VIEWS, COSTS, BUCKET].contains(&bench);
@@ -134,10 +131,10 @@ pub fn run(workspace: &Workspace, forced: Option<ToolchainKind>, args: &BenchArg
     Ok(())
 }
 
-fn run_embedded(workspace: &Workspace, toolchain: &Toolchain, args: &BenchArgs) -> Result<()> {
+fn run_embedded(workspace: &Workspace, args: &BenchArgs) -> Result<()> {
     debian::require_server("redis-server", "redis-server")?;
     let mut node = Command::new("node");
-    node.current_dir(embedded::build(workspace, toolchain)?);
+    node.current_dir(embedded::build(workspace)?);
     if args.filter.as_deref() == Some("embedded/memory") {
         return command::run(node.arg("bench/memory.js").args(args.arguments()));
     }
@@ -150,7 +147,7 @@ fn run_embedded(workspace: &Workspace, toolchain: &Toolchain, args: &BenchArgs) 
             if !command::is_installed("wrk") {
                 debian::install_servers("the load generator", "wrk")?;
             }
-            node.env("DAYFLY", DayflyBinary::build(workspace, None, &[])?.path());
+            node.env("DAYFLY", DayflyBinary::build(workspace, &[])?.path());
             "bench/calls.js"
         }
         _ => "bench/reads.js",

@@ -12,18 +12,18 @@ use crate::harness::Job;
 use crate::local::LocalCluster;
 use crate::pypi::Virtualenv;
 use crate::workspace::Workspace;
-use crate::{command, conda, debian, embedded, npm};
+use crate::{command, debian, embedded, npm};
 
 /// Hypothesis is pinned because its version determines which test cases a seed generates.
-const HYPOTHESIS: &str = "hypothesis==6.177.3";
+const HYPOTHESIS: &str = "hypothesis==6.179.0";
 const SCHEMATHESIS: [&str; 2] = ["schemathesis==4.32.5", HYPOTHESIS];
 const PYTHON_TOOLS: [&str; 26] = [
     "auditwheel==6.8.2",
-    "botocore==1.45.8",
+    "botocore==1.45.14",
     "django==5.2.20",
     "django-ratelimit==4.1.0",
     "django-stubs==6.1.4",
-    "djangorestframework==3.18.3",
+    "djangorestframework==3.18.4",
     "flask==3.1.3",
     "flask-limiter==4.1.1",
     "flask-socketio==5.7.3",
@@ -43,12 +43,8 @@ const PYTHON_TOOLS: [&str; 26] = [
     "slowapi==0.1.10",
     "starlette==1.11.2",
     "trustme==1.2.1",
-    "types-PyYAML==6.0.12.20261223",
+    "types-PyYAML==6.0.12.20261230",
 ];
-
-/// The versions of Node.js that Lambda has runtimes for.
-const LAMBDA_NODES: [&str; 2] = ["nodejs=22", "nodejs=24"];
-const VITEST_NODE: &str = "nodejs=24";
 
 /// Environment variable that restricts the npm scripts to the test files whose name contains it.
 const FILE_VARIABLE: &str = "DAYFLY_TEST_FILE";
@@ -59,8 +55,6 @@ pub enum ClientSuite {
     Js,
     /// hosts/node: the npm package with an embedded replica
     Embedded,
-    /// The Lambda tests of hosts/node, on each version of Node.js that Lambda offers
-    LambdaNodes,
     /// hosts/node on Deno and Bun
     Runtimes,
     /// hosts/node/workers, in Cloudflare's runtime
@@ -108,7 +102,6 @@ impl ClientSuite {
         let command = match self {
             Self::Js => npm_script(workspace, "clients/js", "test")?,
             Self::Embedded => embedded_tests(workspace)?,
-            Self::LambdaNodes => return lambda_node_tests(workspace),
             Self::Runtimes => runtime_tests(workspace)?,
             Self::Workers => npm::script(workspace, embedded::DIRECTORY, "test:workers"),
             Self::Vitest => vitest_tests(workspace)?,
@@ -156,23 +149,12 @@ fn embedded_tests(workspace: &Workspace) -> Result<Command> {
     Ok(npm::script(workspace, embedded::DIRECTORY, "test"))
 }
 
-/// Returns a command that runs test files of hosts/node on another version of Node.js.
-fn tests_on(workspace: &Workspace, package: &str, files: &[&str]) -> Result<Command> {
-    let missing = || format!("installing {package} needs micromamba on the PATH");
-    let mut node = Command::new(conda::find_or_install(workspace, package)?.with_context(missing)?.join("bin/node"));
-    node.current_dir(workspace.root.join(embedded::DIRECTORY));
-    node.args(["--test", "--test-reporter=spec", "--test-timeout=600000"]);
-    node.args(files.iter().map(|name| format!("test/{name}.test.js")));
-    Ok(node)
-}
-
-fn lambda_node_tests(workspace: &Workspace) -> Result<Vec<Command>> {
-    LAMBDA_NODES.iter().map(|package| tests_on(workspace, package, &["api", "lambda", "snapstart"])).collect()
-}
-
 fn vitest_tests(workspace: &Workspace) -> Result<Command> {
     npm::install(workspace, &format!("{}/test/vitest", embedded::DIRECTORY))?;
-    tests_on(workspace, VITEST_NODE, &["vitest/example"])
+    let mut node = Command::new("node");
+    node.current_dir(workspace.root.join(embedded::DIRECTORY));
+    node.args(["--test", "--test-reporter=spec", "--test-timeout=600000", "test/vitest/example.test.js"]);
+    Ok(node)
 }
 
 fn runtime_tests(workspace: &Workspace) -> Result<Command> {
@@ -203,7 +185,7 @@ fn schemathesis(workspace: &Workspace, label: String, program: PathBuf) -> Resul
     run.env("SCHEMATHESIS_HOOKS", workspace.root.join("tests/api/hooks.py"));
     run.args(["run", "--checks", "all", "--seed", "1"]);
     Ok(Job::new(label, move |runner| {
-        let cluster = LocalCluster::start(&program, &["--log-mib", "16"])?;
+        let cluster = LocalCluster::start(&program, &["--broker-log-mib", "16"])?;
         runner.run(run.arg(format!("http://{}/v1/openapi.json", cluster.address)))
     }))
 }

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use wit_component::ComponentEncoder;
 
 use crate::command;
-use crate::toolchain::Toolchain;
+use crate::toolchain;
 use crate::workspace::{Workspace, cargo_home};
 
 /// How much a component is optimised.
@@ -47,40 +47,34 @@ pub struct BuiltComponent {
 
 impl BuiltComponent {
     /// Builds the replica component that is shipped.
-    pub fn build(workspace: &Workspace, toolchain: &Toolchain) -> Result<Self> {
-        Self::build_as(workspace, toolchain, ComponentProfile::Shipped)
+    pub fn build(workspace: &Workspace) -> Result<Self> {
+        Self::build_as(workspace, ComponentProfile::Shipped)
     }
 
     /// Builds the replica component. The file is only rewritten if it changed, to avoid rebuilding
     /// the crates that embed it.
-    pub fn build_as(workspace: &Workspace, toolchain: &Toolchain, profile: ComponentProfile) -> Result<Self> {
-        let bytes = compile(workspace, toolchain, profile, "dayfly-replica", &[])?;
+    pub fn build_as(workspace: &Workspace, profile: ComponentProfile) -> Result<Self> {
+        let bytes = compile(workspace, profile, "dayfly-replica", &[])?;
         let path = profile.replica_path(workspace);
         let is_new = write_if_changed(&path, &bytes)?;
         eprintln!(
-            "xtask: {} {}, {} kB, built with {}",
+            "xtask: {} {}, {} kB",
             workspace.display_path(&path),
             if is_new { "updated" } else { "unchanged" },
             bytes.len().div_ceil(1000),
-            toolchain.description(),
         );
         Ok(Self { profile, path, bytes })
     }
 }
 
 /// Compiles a package to a core module and returns it encoded as a component.
-pub fn compile(
-    workspace: &Workspace,
-    toolchain: &Toolchain,
-    profile: ComponentProfile,
-    package: &str,
-    features: &[&str],
-) -> Result<Vec<u8>> {
-    let mut build = toolchain.cargo(workspace, "build")?;
+pub fn compile(workspace: &Workspace, profile: ComponentProfile, package: &str, features: &[&str]) -> Result<Vec<u8>> {
+    let mut build = toolchain::cargo(workspace, "build")?;
     // The build script of `dayfly-embed` does not see this variable, and must get the same build.
     build.env_remove("CARGO_INCREMENTAL");
     command::run(build.args(["--package", package, "--profile", profile.name()]).args(features))?;
-    let module = toolchain.output(workspace, profile.name()).join(package.replace('-', "_")).with_extension("wasm");
+    let output = workspace.target.join(toolchain::TARGET).join(profile.name());
+    let module = output.join(package.replace('-', "_")).with_extension("wasm");
     let module = fs::read(&module).with_context(|| format!("cannot read {}", module.display()))?;
     // Validate, so that an invalid component fails the build instead of failing later in a host.
     ComponentEncoder::default().validate(true).module(&module)?.encode()
@@ -107,13 +101,11 @@ pub fn write_if_changed(path: &Path, bytes: &[u8]) -> Result<bool> {
 
 /// Returns the local path prefixes that must not appear in a built component. Each is a
 /// subdirectory, because a short workspace root such as `/src` would also match unrelated paths.
-pub fn machine_paths(workspace: &Workspace, toolchain: &Toolchain) -> Result<Vec<String>> {
+pub fn machine_paths(workspace: &Workspace) -> Result<Vec<String>> {
     let sources = ["component", "crates", "hosts"].map(|directory| workspace.root.join(directory));
     let mut directories = sources.to_vec();
     directories.extend([workspace.target.clone(), cargo_home()?.join("registry")]);
-    if let Toolchain::Rustup { sysroot } = toolchain {
-        directories.push(sysroot.join("lib"));
-    }
+    directories.push(toolchain::sysroot(workspace)?.join("lib"));
     Ok(directories.into_iter().map(|directory| format!("{}/", directory.display())).collect())
 }
 

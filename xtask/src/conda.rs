@@ -14,13 +14,7 @@ const DOWNLOAD_LIMIT: Duration = Duration::from_secs(300);
 /// Installs `name=version` unless it is already installed, and returns its prefix. Returns `None`
 /// if the installation needs micromamba and that is not on the PATH.
 pub fn find_or_install(workspace: &Workspace, package: &str) -> Result<Option<PathBuf>> {
-    find_or_install_for(workspace, package, None)
-}
-
-/// Like [`find_or_install`], for a conda platform such as `win-64`.
-pub fn find_or_install_for(workspace: &Workspace, package: &str, platform: Option<&str>) -> Result<Option<PathBuf>> {
-    let suffix = platform.map(|platform| format!("-{platform}")).unwrap_or_default();
-    let directory = format!("tools/{}{suffix}", package.replace('=', "-"));
+    let directory = format!("tools/{}", package.replace('=', "-"));
     let prefix = workspace.target.join(&directory);
     // The marker file is written last, so that an interrupted installation is retried.
     let marker = prefix.join("installed");
@@ -31,7 +25,6 @@ pub fn find_or_install_for(workspace: &Workspace, package: &str, platform: Optio
         eprintln!("xtask: installing {package} from conda-forge");
         let mut create = Command::new("micromamba");
         create.args(["create", "--quiet", "--yes", "--override-channels", "--channel", "conda-forge", package]);
-        create.args(platform.iter().flat_map(|platform| ["--platform", platform]));
         command::run_within(create.arg("--prefix").arg(workspace.cleared(directory)?), DOWNLOAD_LIMIT)
             .with_context(|| format!("cannot install {package} from conda-forge"))?;
         std::fs::write(marker, "")?;

@@ -1,11 +1,7 @@
-//! Installs Debian packages, including a fallback Rust toolchain for machines where rustup cannot
-//! download the WebAssembly target.
-//!
-//! That toolchain lives in `/usr/bin`, alongside rustup's. It builds the standard library from
-//! source and links with the `rust-lld` of the active toolchain.
+//! Installs Debian packages.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -13,96 +9,12 @@ use anyhow::{Context, Result, bail};
 
 use crate::command;
 use crate::os;
-use crate::workspace::Workspace;
 
-/// Time limit for each `apt-get` command. The toolchain packages are about 130 MB.
+/// Time limit for each `apt-get` command.
 const APT_LIMIT: Duration = Duration::from_secs(600);
 
-/// An installed Debian Rust toolchain.
-pub struct Debian {
-    /// Path of the active toolchain's `rust-lld`.
-    linker: PathBuf,
-    /// The directory of the standard library's source. It is listed once for each path by which the
-    /// compiler may refer to it.
-    pub sources: Vec<PathBuf>,
-}
-
-impl Debian {
-    pub const PACKAGES: &str = "rustc-web cargo-web rust-web-src";
-
-    pub const CARGO: &str = "/usr/bin/cargo";
-    const RUSTC: &str = "/usr/bin/rustc";
-
-    /// Finds Debian's toolchain, installing it if running as root. `sysroot` is that of the active
-    /// toolchain.
-    pub fn find_or_install(sysroot: &Path) -> Result<Self> {
-        let reason = match Self::find(sysroot) {
-            Ok(found) => return Ok(found),
-            Err(reason) => format!("{reason:#}"),
-        };
-        install("Debian's Rust", Self::PACKAGES).context(reason)?;
-        Self::find(sysroot).context("Debian's Rust toolchain was installed but is not usable")
-    }
-
-    pub fn find(sysroot: &Path) -> Result<Self> {
-        for program in [Self::CARGO, Self::RUSTC] {
-            if !Path::new(program).exists() {
-                bail!("{program} does not exist");
-            }
-        }
-        let verbose = command::capture(&mut Self::isolated(Self::RUSTC, &["-vV"]))?;
-        let field = |name: &str| {
-            let value = verbose.lines().find_map(|line| line.strip_prefix(name));
-            value.with_context(|| format!("{} -vV did not print {name}", Self::RUSTC))
-        };
-        let (release, needed) = (field("release: ")?, env!("CARGO_PKG_RUST_VERSION"));
-        if version(release) < version(needed) {
-            bail!("{} is version {release}, but Dayfly needs {needed}", Self::RUSTC);
-        }
-        let directory = command::capture(&mut Self::isolated(Self::RUSTC, &["--print", "sysroot"]))?;
-        let source = Path::new(directory.trim_end()).join("lib/rustlib/src/rust");
-        if !source.join("library/std/Cargo.toml").exists() {
-            bail!("the standard library source for {} is not installed", Self::RUSTC);
-        }
-        let linker = sysroot.join("lib/rustlib").join(field("host: ")?).join("bin/rust-lld");
-        if !linker.exists() {
-            bail!("the active toolchain has no rust-lld, which Debian's toolchain needs for linking");
-        }
-        Ok(Self { linker, sources: vec![source.canonicalize()?, source] })
-    }
-
-    /// Returns a command for Debian's cargo that can build the standard library. It uses a separate
-    /// target directory, so that the two toolchains do not invalidate each other's builds.
-    pub fn cargo(&self, workspace: &Workspace) -> Command {
-        let mut command = Self::isolated(Self::CARGO, &[]);
-        command
-            .current_dir(&workspace.root)
-            .env("CARGO_TARGET_DIR", Self::target(workspace))
-            .env("CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_LINKER", &self.linker)
-            // Allows the stable compiler to use the unstable features that `-Zbuild-std` needs.
-            .env("RUSTC_BOOTSTRAP", "1")
-            .env("RUSTC", Self::RUSTC);
-        command
-    }
-
-    pub fn target(workspace: &Workspace) -> PathBuf {
-        workspace.target.join("component-debian")
-    }
-
-    /// Returns a command for a Debian toolchain binary, without the environment variables that
-    /// rustup's cargo has set.
-    fn isolated(program: &str, arguments: &[&str]) -> Command {
-        let mut command = Command::new(program);
-        command.args(arguments);
-        for variable in ["CARGO", "LD_LIBRARY_PATH", "RUSTDOC", "RUSTUP_HOME", "RUSTUP_TOOLCHAIN"] {
-            command.env_remove(variable);
-        }
-        command
-    }
-}
-
 /// Returns the `apt-get` command line that installs `packages`. `--no-remove` makes it fail instead
-/// of removing conflicting packages, such as another Rust.
+/// of removing conflicting packages.
 pub fn install_line(packages: &str) -> String {
     format!("apt-get install -y --no-install-recommends --no-remove {packages}")
 }
@@ -176,23 +88,4 @@ pub fn install_servers(what: &str, packages: &str) -> Result<()> {
         fs::remove_file(policy)?;
     }
     installed
-}
-
-/// Parses the major and minor numbers of a version string.
-fn version(text: &str) -> (u32, u32) {
-    let mut numbers = text.split('.').map(|number| number.parse().unwrap_or(0));
-    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::version;
-
-    #[test]
-    fn versions_compare_by_number() {
-        assert!(version("1.96.0") > version("1.95"));
-        assert!(version("1.95.1") >= version("1.95"));
-        assert!(version("1.100.0") > version("1.95"));
-        assert!(version("1.85.0") < version("1.95"));
-    }
 }

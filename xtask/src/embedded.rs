@@ -6,7 +6,6 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::component::BuiltComponent;
-use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 use crate::{command, host_component, npm};
 
@@ -14,9 +13,9 @@ pub const DIRECTORY: &str = "hosts/node";
 
 /// Builds and transpiles the components that are shipped, so that the package can be imported in
 /// place. Returns its directory.
-pub fn build(workspace: &Workspace, toolchain: &Toolchain) -> Result<PathBuf> {
-    let replica = BuiltComponent::build(workspace, toolchain)?;
-    transpile(workspace, &replica, &host_component::build(workspace, toolchain, replica.profile)?)
+pub fn build(workspace: &Workspace) -> Result<PathBuf> {
+    let replica = BuiltComponent::build(workspace)?;
+    transpile(workspace, &replica, &host_component::build(workspace, replica.profile)?)
 }
 
 /// Like [`build`], for components that are already built.

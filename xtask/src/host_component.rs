@@ -3,7 +3,6 @@
 use anyhow::Result;
 
 use crate::component::{self, BuiltComponent, ComponentProfile};
-use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
 pub const PACKAGE: &str = "dayfly-runtime-component";
@@ -15,8 +14,8 @@ pub const GOLDEN: &str = "tests/fixtures/golden/host.wit";
 pub const IMPORTS: [&str; 4] =
     ["dayfly:replica", "wasi:clocks/monotonic-clock", "wasi:clocks/wall-clock", "wasi:random/random"];
 
-pub fn build(workspace: &Workspace, toolchain: &Toolchain, profile: ComponentProfile) -> Result<BuiltComponent> {
-    let bytes = component::compile(workspace, toolchain, profile, PACKAGE, &[])?;
+pub fn build(workspace: &Workspace, profile: ComponentProfile) -> Result<BuiltComponent> {
+    let bytes = component::compile(workspace, profile, PACKAGE, &[])?;
     let path = workspace.target.join(profile.name()).join("dayfly-host.wasm");
     component::write_if_changed(&path, &bytes)?;
     eprintln!("xtask: {}, {} kB", workspace.display_path(&path), bytes.len().div_ceil(1000));

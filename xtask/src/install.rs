@@ -15,7 +15,6 @@ use crate::command;
 use crate::component::{self, BuiltComponent};
 use crate::local::LocalCluster;
 use crate::source;
-use crate::toolchain;
 use crate::workspace::{Workspace, cargo_home};
 
 /// Name of the temporary git repository. Cargo's cached clones of it have this prefix.
@@ -29,9 +28,8 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 pub fn test(workspace: &Workspace, component: &BuiltComponent) -> Result<()> {
     in_directory(workspace, |installer| {
         // Most dependencies, especially wasmtime's compiler, then need no recompilation.
-        for part in [".fingerprint", "build", "deps"].map(|part| Path::new("release").join(part)) {
-            link_dependencies(&workspace.target.join(&part), &installer.directory.join("target").join(part))?;
-        }
+        let builds = Path::new("release").join("build");
+        link_dependencies(&workspace.target.join(&builds), &installer.directory.join("target").join(builds))?;
         installer.install_from_git().context("from a git URL")?;
         let mut install = installer.cargo_in_package(component, "install")?;
         installer.install_and_smoke_test(install.args(["--path", "hosts/native"])).context("from the source package")
@@ -86,9 +84,7 @@ impl Installer<'_> {
         let package = source::package(self.workspace, component)?;
         command::run(Command::new("tar").arg("-xf").arg(package).arg("-C").arg(&self.directory))?;
         let mut cargo = self.cargo(subcommand);
-        // The package includes the component. Set an invalid toolchain name, so that any attempt to
-        // rebuild it fails.
-        cargo.current_dir(self.directory.join(source::NAME)).env(toolchain::VARIABLE, "none");
+        cargo.current_dir(self.directory.join(source::NAME));
         Ok(cargo)
     }
 

@@ -11,7 +11,7 @@ use crate::command;
 use crate::program::DayflyBinary;
 use crate::pypi::Virtualenv;
 use crate::quick_build;
-use crate::toolchain::{TARGET_ADD_LIMIT, ToolchainKind, add_target, has_target, set_rustflags};
+use crate::toolchain::{require_target, set_rustflags};
 use crate::workspace::Workspace;
 use crate::zip::{self, ZipEntry};
 
@@ -26,7 +26,7 @@ const LAYER_VARIABLE: &str = "DAYFLY_TEST_LAYER";
 pub const PYTHON_VARIABLE: &str = "DAYFLY_TEST_LAMBDA_PYTHON";
 
 /// PyPI packages for Python handlers: AWS's runtime client, and the dependency of Dayfly's client.
-const HANDLER_PACKAGES: [&str; 2] = ["awslambdaric==4.2.2", "httpx==0.29.0"];
+const HANDLER_PACKAGES: [&str; 2] = ["awslambdaric==4.2.3", "httpx==0.29.0"];
 
 pub const ZIG: &str = "ziglang==0.17.1";
 
@@ -101,12 +101,12 @@ impl<'a> Packager<'a> {
     }
 
     /// Builds a `dayfly` that can precompile for `architecture`, and creates the zip.
-    pub fn build(&self, toolchain: Option<ToolchainKind>, architecture: PackageArchitecture) -> Result<PathBuf> {
+    pub fn build(&self, architecture: PackageArchitecture) -> Result<PathBuf> {
         let features: &[&str] = match architecture {
             PackageArchitecture::Arm64 if architecture != PackageArchitecture::LOCAL => &["compiler-arm64"],
             _ => &[],
         };
-        self.package(&DayflyBinary::build(self.workspace, toolchain, features)?, architecture)
+        self.package(&DayflyBinary::build(self.workspace, features)?, architecture)
     }
 
     /// Creates the zip for this machine's architecture, with the component that `program` contains.
@@ -206,11 +206,7 @@ impl<'a> Packager<'a> {
     fn bootstrap_build(&self, architecture: PackageArchitecture) -> Result<Command> {
         let (workspace, target) = (self.workspace, architecture.target());
         let staging_directory = self.directory(architecture);
-        if !has_target(workspace, target) {
-            let missing = format!("the active toolchain cannot build for {target}: run `rustup target add {target}`");
-            add_target(workspace, target, TARGET_ADD_LIMIT).with_context(|| missing.clone())?;
-            ensure!(has_target(workspace, target), missing);
-        }
+        require_target(workspace, target)?;
         let target = self.root().join("cargo");
         let mut build = Virtualenv::find_or_install(workspace, "cargo-lambda", &TOOLS)?.command("cargo-lambda")?;
         build.current_dir(&self.workspace.root).args(["lambda", "build", "--profile", "lambda"]);
@@ -218,8 +214,7 @@ impl<'a> Packager<'a> {
             .args(["--package", "dayfly-lambda", "--bin", FILES[0], "--flatten", FILES[0], "--lambda-dir"])
             .arg(staging_directory);
         build.arg("--target").arg(format!("{}.{}.{}", architecture.target(), GLIBC.0, GLIBC.1));
-        // The standard library is precompiled, so it has no source path to remap.
-        set_rustflags(&mut build, self.workspace, &[], &[])?;
+        set_rustflags(&mut build, self.workspace, &[])?;
         build
             .env("CARGO_TARGET_DIR", &target)
             // Keep zig's caches out of the user's home directory.

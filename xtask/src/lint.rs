@@ -7,12 +7,10 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::component::{BuiltComponent, ComponentProfile};
-use crate::toolchain::{self, Toolchain};
+use crate::toolchain;
 use crate::workspace::Workspace;
 use crate::{command, host_component, members, quick_build, spin};
 
-/// A host that uses the promised Rust API with default features.
-const OUTSIDE_HOST: &str = "dayfly-outside-host";
 /// The packages of the binaries that users run.
 const BINARIES: [&str; 2] = ["dayfly", "dayfly-lambda"];
 
@@ -21,22 +19,20 @@ const GUESTS: [&str; 2] = [spin::GUEST, host_component::PACKAGE];
 const DENY_WARNINGS: [&str; 3] = ["--", "-D", "warnings"];
 
 /// Runs all lints with cargo's own commands, which check every dependency first.
-pub fn run(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
+pub fn run(workspace: &Workspace) -> Result<()> {
     // No component is passed, so `dayfly-embed` builds it, as it does for `cargo build`.
-    let cargo = |arguments: &[&str]| -> Command {
-        command::low_priority(workspace.cargo().args(arguments).env(toolchain::VARIABLE, toolchain.name()))
-    };
+    let cargo = |arguments: &[&str]| -> Command { command::low_priority(workspace.cargo().args(arguments)) };
     command::run(cargo(&["clippy", "--workspace", "--all-targets"]).args(DENY_WARNINGS))?;
     let mut doc = cargo(&["doc", "--workspace", "--no-deps", "--lib", "--bins", "--examples"]);
     command::run(doc.env("RUSTDOCFLAGS", "-D warnings"))?;
     let libraries = members::libraries(workspace)?;
-    check_alone(libraries.iter().map(String::as_str).chain([OUTSIDE_HOST]).chain(BINARIES), || cargo(&["check"]))?;
+    check_alone(libraries.iter().map(String::as_str).chain(BINARIES), || cargo(&["check"]))?;
     fuzz_targets(workspace)?;
-    guests(workspace, toolchain)
+    guests(workspace)
 }
 
 /// Runs only clippy, and reuses the quick build, which clippy has compiled.
-pub fn run_on_quick_build(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltComponent) -> Result<()> {
+pub fn run_on_quick_build(workspace: &Workspace, component: &BuiltComponent) -> Result<()> {
     // Cargo repeats the warnings of the crates that it need not rebuild.
     let mut build = quick_build::cargo(workspace, component, "build");
     build.args(["--bins", "--tests", "--benches", "--examples", "--message-format", "json"]);
@@ -45,7 +41,7 @@ pub fn run_on_quick_build(workspace: &Workspace, toolchain: &Toolchain, componen
     ensure!(diagnostics.is_empty(), "clippy reports:\n{}", diagnostics.concat());
     ensure!(built.status.success(), "`cargo build` failed:\n{}", String::from_utf8_lossy(&built.stderr));
     fuzz_targets(workspace)?;
-    guests(workspace, toolchain)
+    guests(workspace)
 }
 
 /// Runs `check` on each package. Cargo unifies the features of the packages in one command, which
@@ -74,14 +70,9 @@ fn fuzz_targets(workspace: &Workspace) -> Result<()> {
 }
 
 /// Lints the Spin guest and the runtime component, in the profile whose macros are already built.
-/// Skipped with Debian's toolchain, which lacks clippy.
-fn guests(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
-    if !matches!(toolchain, Toolchain::Rustup { .. }) {
-        eprintln!("xtask: skipping the lints of the Spin guest, because {} has no clippy", toolchain.description());
-        return Ok(());
-    }
+fn guests(workspace: &Workspace) -> Result<()> {
     GUESTS.into_iter().try_for_each(|package| {
-        let mut clippy = toolchain.cargo(workspace, "clippy")?;
+        let mut clippy = toolchain::cargo(workspace, "clippy")?;
         clippy.args(["--package", package, "--profile", ComponentProfile::Shipped.name()]).args(DENY_WARNINGS);
         command::run(&mut command::low_priority(&clippy))
     })

@@ -58,22 +58,12 @@ use crate::program::DayflyBinary;
 use crate::rabbitmq::RabbitMqNodes;
 use crate::spin::SpinPackage;
 use crate::suite::Suite;
-use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
 /// Sets up, builds, runs and tests Dayfly.
 #[derive(Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", arg_required_else_help = true)]
 struct XtaskArgs {
-    /// Toolchain for compiling the component.
-    ///
-    /// By default, the first of these that is available:
-    /// 1. the active Rust toolchain, if it has the target wasm32-unknown-unknown;
-    /// 2. the active toolchain, after adding that target with `rustup target add`;
-    /// 3. Debian's rustc-web, cargo-web and rust-web-src, which are installed if you are root.
-    #[arg(long, value_enum, env = toolchain::VARIABLE, verbatim_doc_comment)]
-    toolchain: Option<toolchain::ToolchainKind>,
-
     #[command(subcommand)]
     task: XtaskCommand,
 }
@@ -101,7 +91,7 @@ enum XtaskCommand {
     /// Find mistakes without a build: formatting, the JavaScript and Python lints and types,
     /// outdated mutations, broken links in the manual, and undeclared error codes.
     ///
-    /// Installs the tools from npm and PyPI. Needs Node.js 20 or later, and Python.
+    /// Installs the tools from npm and PyPI. Needs Node.js 26, and Python.
     Check,
     /// Run clippy and rustdoc on all code, and check each library alone, as `test --all` does.
     Lint,
@@ -265,24 +255,21 @@ fn main() -> ExitCode {
 }
 
 /// Runs the selected task. The caller prints any error.
-fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
+fn run(XtaskArgs { task }: XtaskArgs) -> Result<ExitCode> {
     let workspace = Workspace::find()?;
-    let find_toolchain = || Toolchain::find(&workspace, toolchain);
-    let build_component = || BuiltComponent::build(&workspace, &find_toolchain()?);
-    let build_program = || DayflyBinary::build(&workspace, toolchain, &[]);
+    let build_component = || BuiltComponent::build(&workspace);
+    let build_program = || DayflyBinary::build(&workspace, &[]);
     let package_directory = workspace.target.join("package");
     let package_embedded = || {
-        embedded::build(&workspace, &find_toolchain()?)?;
+        embedded::build(&workspace)?;
         embedded::pack(&workspace, &package_directory)
     };
     match task {
         XtaskCommand::Component { quick } => {
             let profile = if quick { ComponentProfile::Quick } else { ComponentProfile::Shipped };
-            BuiltComponent::build_as(&workspace, &find_toolchain()?, profile)?;
+            BuiltComponent::build_as(&workspace, profile)?;
         }
-        XtaskCommand::HostComponent => {
-            drop(host_component::build(&workspace, &find_toolchain()?, ComponentProfile::Shipped)?)
-        }
+        XtaskCommand::HostComponent => drop(host_component::build(&workspace, ComponentProfile::Shipped)?),
         XtaskCommand::Build => drop(build_program()?),
         XtaskCommand::Emulators => {
             quick_build::build_binaries(&workspace, &build_component()?)?;
@@ -296,20 +283,20 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
             if release {
                 return Err(build_program()?.exec(&arguments));
             }
-            let program = DayflyBinary::build_quickly(&workspace, toolchain)?;
+            let program = DayflyBinary::build_quickly(&workspace)?;
             eprintln!("xtask: this build is unoptimised; `cargo xtask up --release` runs faster");
             return Err(program.exec(&arguments));
         }
-        XtaskCommand::Test(args) => return Ok(Suite::new(&workspace, toolchain, &args)?.run()),
+        XtaskCommand::Test(args) => return Ok(Suite::new(&workspace, &args)?.run()),
         XtaskCommand::Check => check::run(&workspace)?,
-        XtaskCommand::Lint => lint::run(&workspace, &find_toolchain()?)?,
+        XtaskCommand::Lint => lint::run(&workspace)?,
         XtaskCommand::TestBroker(arguments) => arguments.run(&workspace, &build_component()?)?,
         XtaskCommand::TestPackages(program) => {
             let program = program.or_else(|| DayflyBinary::build_for_tests(&workspace, &build_component()?))?;
-            packages::test(&workspace, &find_toolchain()?, &program)?
+            packages::test(&workspace, &program)?
         }
         XtaskCommand::Package { other: Some(PackageKind::Portable), .. } => {
-            packages::make_portable(&workspace, &find_toolchain()?, &package_directory)?
+            packages::make_portable(&workspace, &package_directory)?
         }
         XtaskCommand::Package { other: None, program } => {
             ensure!(cfg!(target_os = "linux"), "these packages need Linux; run `cargo xtask package portable`");
@@ -326,14 +313,13 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
         } => {
             let packager = Packager::new(&workspace, Bootstrap::Deployed);
             let architecture = if arm64 { PackageArchitecture::Arm64 } else { PackageArchitecture::X86_64 };
-            packager.build(toolchain, architecture)?;
+            packager.build(architecture)?;
             if matches!(kind, PackageKind::LambdaLayer { .. }) {
                 packager.package_layer(architecture)?;
             }
         }
         XtaskCommand::Package { other: Some(PackageKind::Spin), .. } => {
-            let toolchain = find_toolchain()?;
-            SpinPackage::package_all(&workspace, &toolchain, &BuiltComponent::build(&workspace, &toolchain)?)?;
+            SpinPackage::package_all(&workspace, &BuiltComponent::build(&workspace)?)?;
         }
         XtaskCommand::Package { other: Some(PackageKind::Source), .. } => {
             drop(source::package(&workspace, &build_component()?)?)
@@ -346,19 +332,18 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
             mutations::check(&workspace, &filters, simulation.as_deref())?
         }
         XtaskCommand::Gate(args) => args.run(&workspace)?,
-        XtaskCommand::Upgrade { commits } => upgrade::test(&workspace, &find_toolchain()?, &commits)?,
-        XtaskCommand::Store { name, like } => stored::make(&workspace, &find_toolchain()?, &name, &like)?,
+        XtaskCommand::Upgrade { commits } => upgrade::test(&workspace, &commits)?,
+        XtaskCommand::Store { name, like } => stored::make(&workspace, &name, &like)?,
         XtaskCommand::Rabbitmq { port, nodes } => RabbitMqNodes::run_in_foreground(&workspace, port, nodes)?,
         XtaskCommand::Soak(args) => {
-            let toolchain = find_toolchain()?;
-            let component = BuiltComponent::build(&workspace, &toolchain)?;
-            return Err(soak::exec_soak(&workspace, &toolchain, &component, &build_program()?, &args));
+            let component = BuiltComponent::build(&workspace)?;
+            return Err(soak::exec_soak(&workspace, &component, &build_program()?, &args));
         }
         XtaskCommand::Experiments(args) => {
             let program = build_program()?;
             return Err(program.exec(&experiments::arguments(&workspace, &args)?));
         }
-        XtaskCommand::Bench(args) => bench::run(&workspace, toolchain, &args)?,
+        XtaskCommand::Bench(args) => bench::run(&workspace, &args)?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -7,10 +7,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::command;
 use crate::workspace::Workspace;
-use crate::{command, debian};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The oldest supported major version of Node.js.
+const NODE_MIN: u32 = 26;
 
 /// Time limit for installing one project's dependencies.
 const INSTALL_LIMIT: Duration = Duration::from_secs(900);
@@ -36,7 +39,7 @@ pub fn pack(workspace: &Workspace, directory: &Path, name: &str, output: &Path) 
 /// Runs `npm ci` in a directory of the workspace, unless it has already succeeded with the current
 /// lock file.
 pub fn install(workspace: &Workspace, directory: &str) -> Result<()> {
-    debian::require(&[("npm", "npm")])?;
+    require_node()?;
     let directory = workspace.root.join(directory);
     let lock = fs::read(directory.join("package-lock.json")).with_context(|| directory.display().to_string())?;
     let marker = directory.join("node_modules/.installed-lock.json");
@@ -47,6 +50,14 @@ pub fn install(workspace: &Workspace, directory: &str) -> Result<()> {
         command::run_within(install.stdout(std::io::stderr()), INSTALL_LIMIT)?;
         fs::write(marker, lock)?;
     }
+    Ok(())
+}
+
+fn require_node() -> Result<()> {
+    let advice = format!("install Node.js {NODE_MIN} or later from https://nodejs.org");
+    let version = command::capture(Command::new("node").arg("--version")).context(advice.clone())?;
+    let major = version.trim_start_matches('v').split('.').next().and_then(|it| it.parse::<u32>().ok());
+    ensure!(major >= Some(NODE_MIN), "found Node.js {}: {advice}", version.trim_end());
     Ok(())
 }
 

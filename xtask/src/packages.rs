@@ -18,7 +18,6 @@ use crate::program::DayflyBinary;
 use crate::rabbitmq::RabbitMq;
 use crate::spin::SpinPackage;
 use crate::test_counts::TestCounts;
-use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 use crate::{clients, command, debian, embedded, os, quick_build};
 
@@ -39,11 +38,11 @@ struct Staging<'a> {
 
 /// Builds the packages that contain no native code in `directory`: both clients, and the embedded
 /// replica.
-pub fn make_portable(workspace: &Workspace, toolchain: &Toolchain, directory: &Path) -> Result<()> {
+pub fn make_portable(workspace: &Workspace, directory: &Path) -> Result<()> {
     for client in [npm::make_client(workspace, directory)?, wheel::make_client(workspace, directory)?] {
         eprintln!("xtask: {} is ready", workspace.display_path(&client));
     }
-    embedded::build(workspace, toolchain)?;
+    embedded::build(workspace)?;
     embedded::pack(workspace, directory).map(drop)
 }
 
@@ -52,7 +51,7 @@ pub fn make_portable(workspace: &Workspace, toolchain: &Toolchain, directory: &P
 pub fn make(workspace: &Workspace, program: &DayflyBinary, directory: &Path) -> Result<()> {
     let version = command::capture(program.command().arg("--version"))?;
     ensure!(version.split_whitespace().take(2).eq(["dayfly", VERSION]), "the binary is not dayfly {VERSION}");
-    debian::require(&[("strip", "binutils"), ("dpkg-shlibdeps", "dpkg-dev"), ("buildah", "buildah"), ("npm", "npm")])?;
+    debian::require(&[("strip", "binutils"), ("dpkg-shlibdeps", "dpkg-dev"), ("buildah", "buildah")])?;
     let scratch = workspace.cleared("package-staging")?;
     let staging = Staging { workspace, program: scratch.join("dayfly"), output: scratch.join("output"), scratch };
     fs::create_dir_all(&staging.output)?;
@@ -83,12 +82,12 @@ pub fn make(workspace: &Workspace, program: &DayflyBinary, directory: &Path) -> 
 }
 
 /// `cargo xtask test-packages`: builds everything that [`job`] needs, and runs it.
-pub fn test(workspace: &Workspace, toolchain: &Toolchain, program: &DayflyBinary) -> Result<()> {
+pub fn test(workspace: &Workspace, program: &DayflyBinary) -> Result<()> {
     ensure!(debian::is_root()?, "this command {NEEDS_ROOT}");
     install_test_tools()?;
-    embedded::build(workspace, toolchain)?;
+    embedded::build(workspace)?;
     let (mut common, mut lane) = (Command::new("none"), Command::new("none"));
-    export_platforms(workspace, toolchain, &mut common)?;
+    export_platforms(workspace, &mut common)?;
     let job = job(workspace, program)?;
     let rabbitmq = RabbitMq::start_fresh(workspace, "rabbitmq-packages")?;
     rabbitmq.export_to(&mut lane);
@@ -97,12 +96,12 @@ pub fn test(workspace: &Workspace, toolchain: &Toolchain, program: &DayflyBinary
 
 /// Builds the Lambda and Spin packages and their emulators, and exports the package paths to
 /// `command`. Some of the examples run on these platforms.
-fn export_platforms(workspace: &Workspace, toolchain: &Toolchain, command: &mut Command) -> Result<()> {
-    let component = BuiltComponent::build(workspace, toolchain)?;
+fn export_platforms(workspace: &Workspace, command: &mut Command) -> Result<()> {
+    let component = BuiltComponent::build(workspace)?;
     let program = DayflyBinary::build_for_tests(workspace, &component)?;
     let packager = Packager::new(workspace, Bootstrap::OfQuickBuild);
     packager.export_to(&packager.package_local(&program)?, command)?;
-    SpinPackage::package_newest(workspace, toolchain, &component)?.export_to(command);
+    SpinPackage::package_newest(workspace, &component)?.export_to(command);
     Ok(())
 }
 

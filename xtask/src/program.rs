@@ -12,7 +12,6 @@ use crate::command;
 use crate::component::{self, BuiltComponent, ComponentProfile};
 use crate::os;
 use crate::quick_build;
-use crate::toolchain::{self, Toolchain, ToolchainKind};
 use crate::workspace::Workspace;
 
 #[derive(Args)]
@@ -35,23 +34,20 @@ pub struct DayflyBinary(PathBuf);
 impl DayflyBinary {
     /// Builds the binary that users run, with these additional cargo features. Without any, it is
     /// the build of `cargo build --release --package dayfly`.
-    pub fn build(workspace: &Workspace, forced: Option<ToolchainKind>, features: &[&str]) -> Result<Self> {
-        let toolchain = Toolchain::find(workspace, forced)?;
+    pub fn build(workspace: &Workspace, features: &[&str]) -> Result<Self> {
         let mut cargo = workspace.cargo();
         cargo
             .args(["build", "--release", "--package", "dayfly"])
             .args(features.iter().flat_map(|feature| ["--features", feature]));
-        cargo.env(toolchain::VARIABLE, toolchain.name());
-        run_beside_component(workspace, &toolchain, ComponentProfile::Shipped, forced.is_some(), cargo)?;
+        run_beside_component(workspace, ComponentProfile::Shipped, cargo)?;
         Ok(Self(workspace.target.join("release").join(os::executable("dayfly"))).announced(workspace))
     }
 
     /// Builds the binary that `cargo xtask test` reuses.
-    pub fn build_quickly(workspace: &Workspace, forced: Option<ToolchainKind>) -> Result<Self> {
-        let toolchain = Toolchain::find(workspace, forced)?;
-        let mut cargo = quick_build::native(workspace, &toolchain, "build");
+    pub fn build_quickly(workspace: &Workspace) -> Result<Self> {
+        let mut cargo = quick_build::native(workspace, "build");
         cargo.args(["--bin", "dayfly", quick_build::WITH_TEST_FEATURES]);
-        run_beside_component(workspace, &toolchain, ComponentProfile::Quick, forced.is_some(), cargo)?;
+        run_beside_component(workspace, ComponentProfile::Quick, cargo)?;
         Ok(Self::of_quick_build(workspace).announced(workspace))
     }
 
@@ -87,17 +83,10 @@ impl DayflyBinary {
 }
 
 /// Builds the component, and runs a build of the binary that embeds it.
-fn run_beside_component(
-    workspace: &Workspace,
-    toolchain: &Toolchain,
-    profile: ComponentProfile,
-    is_toolchain_forced: bool,
-    mut cargo: Command,
-) -> Result<()> {
-    let build_component = || BuiltComponent::build_as(workspace, toolchain, profile);
-    if is_toolchain_forced || cfg!(windows) {
-        // Cargo would keep a component that another toolchain has built. On Windows, the build
-        // script might have to replace the running xtask.
+fn run_beside_component(workspace: &Workspace, profile: ComponentProfile, mut cargo: Command) -> Result<()> {
+    let build_component = || BuiltComponent::build_as(workspace, profile);
+    if cfg!(windows) {
+        // The build script might have to replace the running xtask, which Windows forbids.
         return command::run(cargo.env(component::VARIABLE, build_component()?.path));
     }
     // `dayfly-embed` builds the component too, but cargo would start it last. Much of that build

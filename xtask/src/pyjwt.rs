@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::pypi::Virtualenv;
 use crate::workspace::Workspace;
 
-const PACKAGES: [&str; 2] = ["PyJWT==2.15.1", "cryptography==51.0.1"];
+const PACKAGES: [&str; 2] = ["PyJWT==2.16.0", "cryptography==51.0.1"];
 
 /// Exports the path of a Python interpreter that has PyJWT to a test command.
 pub fn export_to(workspace: &Workspace, command: &mut Command) -> Result<()> {

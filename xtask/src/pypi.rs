@@ -17,7 +17,7 @@ use crate::workspace::Workspace;
 const DOWNLOAD_LIMIT: Duration = Duration::from_secs(480);
 
 /// The installer, which takes a fraction of pip's CPU time.
-const UV: &str = "uv==0.13.15";
+const UV: &str = "uv==0.14.1";
 
 /// A Python virtualenv with a pinned set of tools.
 pub struct Virtualenv {

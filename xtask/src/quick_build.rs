@@ -11,7 +11,6 @@ use anyhow::Result;
 
 use crate::command;
 use crate::component::{self, BuiltComponent, ComponentProfile};
-use crate::toolchain::{self, Toolchain};
 use crate::workspace::Workspace;
 
 /// The changes to the dev profile that make a full build fastest and its code fast enough for the
@@ -41,10 +40,9 @@ const NOT_NATIVE: [&str; 8] = [
 ];
 
 /// Returns a cargo command for the `dayfly` binary and its tests. It embeds the quick component.
-pub fn native(workspace: &Workspace, toolchain: &Toolchain, subcommand: &str) -> Command {
+pub fn native(workspace: &Workspace, subcommand: &str) -> Command {
     let mut cargo = in_workspace(workspace, subcommand, &ONE_OFF_SETTINGS);
     cargo.args(NOT_NATIVE.iter().flat_map(|package| ["--exclude", package]));
-    cargo.env(toolchain::VARIABLE, toolchain.name());
     cargo
 }
 

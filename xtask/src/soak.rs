@@ -15,7 +15,6 @@ use crate::program::DayflyBinary;
 use crate::quick_build;
 use crate::rabbitmq::RabbitMq;
 use crate::spin::SpinPackage;
-use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
 #[derive(Args, Clone, Debug, PartialEq, Eq)]
@@ -49,28 +48,22 @@ impl XtaskSoakArgs {
 /// receives Ctrl-C and sets the exit code. Returns only on failure.
 pub fn exec_soak(
     workspace: &Workspace,
-    toolchain: &Toolchain,
     component: &BuiltComponent,
     program: &DayflyBinary,
     args: &XtaskSoakArgs,
 ) -> Error {
-    let prepared = prepare(workspace, toolchain, component, program);
+    let prepared = prepare(workspace, component, program);
     let error = prepared.map(|mut soak| os::exec(soak.args(args.arguments())));
     error.and_then(|error| Err::<(), _>(error).context("cannot run the soak test")).unwrap_err()
 }
 
-fn prepare(
-    workspace: &Workspace,
-    toolchain: &Toolchain,
-    component: &BuiltComponent,
-    program: &DayflyBinary,
-) -> Result<Command> {
+fn prepare(workspace: &Workspace, component: &BuiltComponent, program: &DayflyBinary) -> Result<Command> {
     let packager = Packager::new(workspace, Bootstrap::Deployed);
     // The soak test itself and the Spin emulator are part of the quick build.
     quick_build::build_binaries(workspace, component)?;
     let zip = packager.package_local(program)?;
-    let applications = SpinPackage::package_all(workspace, toolchain, component)?;
-    embedded::build(workspace, toolchain)?;
+    let applications = SpinPackage::package_all(workspace, component)?;
+    embedded::build(workspace)?;
     let mut soak = Command::new(quick_build::directory(workspace).join("soak"));
     soak.env("DAYFLY_PROGRAM", program.path());
     packager.export_to(&zip, &mut soak)?;

@@ -12,7 +12,6 @@ use sha2::{Digest, Sha256};
 
 use crate::component::{self, BuiltComponent, ComponentProfile};
 use crate::quick_build;
-use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
 /// Environment variable that passes tests the directory of the application for the newest Spin
@@ -85,27 +84,22 @@ pub struct SpinPackage {
 
 impl SpinPackage {
     /// Packages an application for each supported Spin release, and returns them newest first.
-    pub fn package_all(workspace: &Workspace, toolchain: &Toolchain, replica: &BuiltComponent) -> Result<Vec<Self>> {
+    pub fn package_all(workspace: &Workspace, replica: &BuiltComponent) -> Result<Vec<Self>> {
         // Cargo caches only one build of the guest. Build the newest last, so that `package_newest`
         // need not rebuild it.
-        let built = RELEASES.iter().rev().map(|release| Self::package(workspace, toolchain, replica, release));
+        let built = RELEASES.iter().rev().map(|release| Self::package(workspace, replica, release));
         let mut applications = built.collect::<Result<Vec<_>>>()?;
         applications.reverse();
         Ok(applications)
     }
 
-    pub fn package_newest(workspace: &Workspace, toolchain: &Toolchain, replica: &BuiltComponent) -> Result<Self> {
-        Self::package(workspace, toolchain, replica, &RELEASES[0])
+    pub fn package_newest(workspace: &Workspace, replica: &BuiltComponent) -> Result<Self> {
+        Self::package(workspace, replica, &RELEASES[0])
     }
 
-    fn package(
-        workspace: &Workspace,
-        toolchain: &Toolchain,
-        replica: &BuiltComponent,
-        release: &'static Release,
-    ) -> Result<Self> {
+    fn package(workspace: &Workspace, replica: &BuiltComponent, release: &'static Release) -> Result<Self> {
         let features = ["--no-default-features", "--features", release.feature];
-        let guest = component::compile(workspace, toolchain, replica.profile, GUEST, &features)?;
+        let guest = component::compile(workspace, replica.profile, GUEST, &features)?;
         // A quick build must not overwrite the application to deploy.
         let parent = match replica.profile {
             ComponentProfile::Shipped => workspace.target.clone(),
@@ -171,7 +165,7 @@ fn render_template(template: &str, values: &[(&str, String)]) -> Result<String> 
 
 /// Returns the SHA-256 hash in lowercase hex, the format of the component hash in `/v1/status`.
 fn hash_hex(bytes: &[u8]) -> String {
-    format!("{:x}", Sha256::digest(bytes))
+    hex::encode(Sha256::digest(bytes))
 }
 
 #[cfg(test)]

@@ -15,7 +15,6 @@ use crate::program::DayflyBinary;
 use crate::quick_build;
 use crate::rabbitmq::RabbitMq;
 use crate::spin::SpinPackage;
-use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
 /// Environment variable that makes the test write a fixture. Its value is `NAME:LIKE`, where `LIKE`
@@ -24,15 +23,15 @@ const VARIABLE: &str = "DAYFLY_STORE";
 
 /// Builds all packages, starts RabbitMQ, and writes `tests/fixtures/stored/NAME` with the content
 /// of another fixture.
-pub fn make(workspace: &Workspace, toolchain: &Toolchain, name: &str, like: &str) -> Result<()> {
+pub fn make(workspace: &Workspace, name: &str, like: &str) -> Result<()> {
     let is_name_byte = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
     for name in [name, like] {
         let is_name = (1..=40).contains(&name.len()) && name.bytes().all(is_name_byte) && !name.starts_with('.');
         ensure!(is_name, "{name:?} is not a valid fixture name: use 1 to 40 characters from a-z, 0-9, - and .");
     }
-    let component = BuiltComponent::build(workspace, toolchain)?;
-    let application = SpinPackage::package_newest(workspace, toolchain, &component)?;
-    embedded::build(workspace, toolchain)?;
+    let component = BuiltComponent::build(workspace)?;
+    let application = SpinPackage::package_newest(workspace, &component)?;
+    embedded::build(workspace)?;
     quick_build::build_binaries(workspace, &component)?;
     let rabbitmq = RabbitMq::start_for_tests(workspace)?;
     let mut test = quick_build::cargo(workspace, &component, "test");

@@ -29,7 +29,6 @@ use crate::matrix::{self, ConformanceMatrix};
 use crate::program::DayflyBinary;
 use crate::rabbitmq::{Installation, RabbitMq, RabbitMqNodes};
 use crate::test_binary::TestBinary;
-use crate::toolchain::{Toolchain, ToolchainKind};
 use crate::workspace::Workspace;
 use crate::{check, debian, faketime, install, lint, quick_build};
 
@@ -131,7 +130,6 @@ struct Built<'a> {
 
 pub struct Suite<'a> {
     workspace: &'a Workspace,
-    toolchain: Option<ToolchainKind>,
     selection: Selection,
     bless: bool,
 }
@@ -147,13 +145,13 @@ struct Report {
 }
 
 impl<'a> Suite<'a> {
-    pub fn new(workspace: &'a Workspace, toolchain: Option<ToolchainKind>, args: &TestArgs) -> Result<Self> {
+    pub fn new(workspace: &'a Workspace, args: &TestArgs) -> Result<Self> {
         ensure!(cfg!(unix), "the tests need Linux or macOS; on Windows, run them in WSL");
         ensure!(
             cfg!(target_os = "linux") || args.level() == Level::Native,
             "this level needs Linux, because it runs the Lambda package and reads procfs"
         );
-        Ok(Self { workspace, toolchain, selection: args.selection(workspace)?, bless: args.bless })
+        Ok(Self { workspace, selection: args.selection(workspace)?, bless: args.bless })
     }
 
     /// Runs the steps until one fails, then prints the conformance results, step timings and test
@@ -183,23 +181,22 @@ impl<'a> Suite<'a> {
     fn run_steps(&self, report: &mut Report) -> Result<()> {
         let (workspace, selection) = (self.workspace, &self.selection);
         self.check(&mut report.steps)?;
-        let toolchain = Toolchain::find(workspace, self.toolchain)?;
         // This command is never run. It only collects environment variables for the jobs.
         let mut common = Command::new("none");
         prepare_environment(selection, self.bless, &mut common)?;
         thread::scope(|scope| {
             let brokers = scope.spawn(|| Brokers::start(workspace, selection));
-            let Built { component, binaries, hosts } = self.build(&toolchain, &mut report.steps)?;
+            let Built { component, binaries, hosts } = self.build(&mut report.steps)?;
             let Plan { mut jobs, deferred, skipped } = Plan::new(&binaries, selection)?;
             skipped.iter().for_each(|(name, reason)| report.steps.counts.skip(name, reason));
             report.deferred = deferred;
-            jobs.extend(self.compiler_jobs(&toolchain, &component));
+            jobs.extend(self.compiler_jobs(&component));
             let brokers = report.steps.run("build the packages and start the brokers", |_| {
                 if selection.needs(Need::Program) {
                     LocalCluster::warm_cache(DayflyBinary::of_quick_build(workspace).path())?;
                 }
                 if let Some(hosts) = hosts {
-                    hosts.package(self.toolchain, &binaries)?.add_to(&mut jobs, &mut common);
+                    hosts.package(&binaries)?.add_to(&mut jobs, &mut common);
                 }
                 joined(brokers)
             })?;
@@ -218,27 +215,27 @@ impl<'a> Suite<'a> {
 
     /// Builds the test binaries in the background, while the tools are installed and the components
     /// are built.
-    fn build(&self, toolchain: &Toolchain, steps: &mut Steps) -> Result<Built<'_>> {
+    fn build(&self, steps: &mut Steps) -> Result<Built<'_>> {
         let (workspace, selection, bless) = (self.workspace, &self.selection, self.bless);
         thread::scope(|scope| {
-            let binaries = scope.spawn(|| build::test_binaries(workspace, toolchain, selection));
+            let binaries = scope.spawn(|| build::test_binaries(workspace, selection));
             let mut hosts = steps.run("install test tools", |counts| {
                 let has_hosts = selection.level > Level::Native;
                 has_hosts.then(|| OtherHosts::install(workspace, selection, bless, counts)).transpose()
             })?;
             let component = steps.run("build the components", |counts| {
-                let component = BuiltComponent::build_as(workspace, toolchain, build::profile(selection))?;
+                let component = BuiltComponent::build_as(workspace, build::profile(selection))?;
                 if !selection.is_partial() {
                     let replica = Artifact {
                         name: "component",
                         bytes: &component.bytes,
                         golden: artifact::REPLICA_GOLDEN,
                         imports: &artifact::REPLICA_IMPORTS,
-                        machine_paths: &machine_paths(workspace, toolchain)?,
+                        machine_paths: &machine_paths(workspace)?,
                     };
                     artifact::check(workspace, &replica, bless, counts)?;
                 }
-                hosts.iter_mut().try_for_each(|hosts| hosts.build_guests(toolchain, &component, counts))?;
+                hosts.iter_mut().try_for_each(|hosts| hosts.build_guests(&component, counts))?;
                 Ok(component)
             })?;
             Ok(Built { component, binaries: steps.run("build binaries and tests", |_| joined(binaries))?, hosts })
@@ -247,21 +244,21 @@ impl<'a> Suite<'a> {
 
     /// Returns the jobs that mostly compile: the documentation examples, the lints and the
     /// installation.
-    fn compiler_jobs<'j>(&'j self, toolchain: &'j Toolchain, component: &'j BuiltComponent) -> Vec<Job<'j>> {
+    fn compiler_jobs<'j>(&'j self, component: &'j BuiltComponent) -> Vec<Job<'j>> {
         let workspace = self.workspace;
         let mut doctests = match self.selection.level {
-            Level::Native => quick_build::native(workspace, toolchain, "test"),
+            Level::Native => quick_build::native(workspace, "test"),
             Level::Ci | Level::All => quick_build::cargo(workspace, component, "test"),
         };
         doctests.args(["--doc", "--no-fail-fast"]);
         let mut jobs = vec![Job::of_commands("doctests", vec![command::low_priority(&doctests)])];
         match self.selection.level {
             Level::All if !self.bless => {
-                jobs.push(Job::new("lints", |_| lint::run(workspace, toolchain)));
+                jobs.push(Job::new("lints", |_| lint::run(workspace)));
                 jobs.push(Job::new("installation", |_| install::test(workspace, component)));
             }
             Level::Ci => {
-                jobs.push(Job::new("lints", |_| lint::run_on_quick_build(workspace, toolchain, component)));
+                jobs.push(Job::new("lints", |_| lint::run_on_quick_build(workspace, component)));
                 jobs.push(Job::new("source-package", |_| install::check_source_package(workspace, component)));
             }
             Level::Native | Level::All => {}

@@ -8,7 +8,7 @@ use crate::workspace::Workspace;
 
 /// The SAM CLI, the CloudFormation linter, and an HCL parser. `terraform validate` is not used,
 /// because it needs the AWS provider, which is not on PyPI.
-const TOOLS: [&str; 3] = ["aws-sam-cli==1.170.0", "cfn-lint==1.58.0", "python-hcl2==8.1.4"];
+const TOOLS: [&str; 3] = ["aws-sam-cli==1.170.0", "cfn-lint==1.58.0", "python-hcl2==8.4.0"];
 
 const DIRECTORY: &str = "hosts/lambda/templates";
 

@@ -12,7 +12,6 @@ use anyhow::{Context, Result, ensure};
 use crate::command;
 use crate::component::{self, BuiltComponent, ComponentProfile};
 use crate::quick_build;
-use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
 /// Environment variable that passes the earlier components to tests, as a `PATH`-style list. Each
@@ -44,7 +43,7 @@ impl EarlierBuild {
     }
 
     /// Builds the component of a commit, unless it is already cached.
-    pub fn build(workspace: &Workspace, toolchain: &Toolchain, revision: &str) -> Result<Self> {
+    pub fn build(workspace: &Workspace, revision: &str) -> Result<Self> {
         let path_of = |commit: &str| workspace.target.join("earlier").join(commit).join("dayfly-replica.wasm");
         // If `revision` is a full hash whose component is cached, skip resolving it, so that no git
         // history is needed.
@@ -52,7 +51,7 @@ impl EarlierBuild {
         let path = path_of(&commit);
         if !path.exists() {
             let earlier = check_out(workspace, &commit)?;
-            let bytes = component::compile(&earlier, toolchain, ComponentProfile::Shipped, "dayfly-replica", &[])
+            let bytes = component::compile(&earlier, ComponentProfile::Shipped, "dayfly-replica", &[])
                 .with_context(|| format!("the component of {revision} does not compile"))?;
             component::write_if_changed(&path, &bytes)?;
         }
@@ -70,15 +69,12 @@ pub fn export_to(earlier: &[EarlierBuild], command: &mut Command) -> Result<()> 
 
 /// Runs the rolling upgrade tests against `revisions`, or against the previous release if none
 /// are given.
-pub fn test(workspace: &Workspace, toolchain: &Toolchain, revisions: &[String]) -> Result<()> {
+pub fn test(workspace: &Workspace, revisions: &[String]) -> Result<()> {
     let earlier = match revisions {
         [] => vec![EarlierBuild::pinned(workspace)?],
-        _ => revisions
-            .iter()
-            .map(|revision| EarlierBuild::build(workspace, toolchain, revision))
-            .collect::<Result<_>>()?,
+        _ => revisions.iter().map(|revision| EarlierBuild::build(workspace, revision)).collect::<Result<_>>()?,
     };
-    let component = BuiltComponent::build(workspace, toolchain)?;
+    let component = BuiltComponent::build(workspace)?;
     let mut test = quick_build::cargo(workspace, &component, "test");
     export_to(&earlier, &mut test)?;
     command::run(test.args(["--test", "upgrade", "--", crate::test_binary::WITH_SERVICES]))

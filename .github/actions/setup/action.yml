@@ -10,5 +10,5 @@ runs:
         git config --global --add safe.directory "$GITHUB_WORKSPACE"
     - uses: actions/setup-node@v6
       with:
-        node-version: 20
+        node-version: 26
     - uses: mamba-org/setup-micromamba@v2

@@ -1,10 +1,12 @@
 //! An identity provider's public keys, as a JSON Web Key Set (JWKS, RFC 7517).
 
+use std::ops::RangeInclusive;
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use p256::ecdsa::signature::Verifier;
 use p256::ecdsa::{Signature, VerifyingKey};
-use rsa::{BigUint, Pkcs1v15Sign, RsaPublicKey};
+use rsa::{BoxedUint, Pkcs1v15Sign, PublicKey};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -12,8 +14,8 @@ use crate::jwt::{UnverifiedJwt, excerpt};
 
 /// Maximum number of keys in a set. A token without a `kid` is tried with each of them.
 const KEYS_MAX: usize = 64;
-/// Minimum size of an RSA modulus (RFC 7518, section 3.3).
-const RSA_BITS_MIN: usize = 2_048;
+/// The allowed sizes of an RSA modulus. RFC 7518, section 3.3, sets the minimum.
+const RSA_BITS: RangeInclusive<u32> = 2_048..=4_096;
 const COORDINATE_BYTES: usize = 32;
 
 /// The keys of a JWKS, each with its id. An unusable key does not invalidate the set. It is kept
@@ -23,7 +25,7 @@ pub struct JsonWebKeySet(Vec<(Option<String>, Result<JsonWebKey, &'static str>)>
 
 #[derive(PartialEq)]
 enum JsonWebKey {
-    Rs256(RsaPublicKey),
+    Rs256(PublicKey),
     Es256(VerifyingKey),
 }
 
@@ -72,8 +74,10 @@ impl JsonWebKeySet {
 impl JsonWebKey {
     fn parse(jwk: &Value) -> Result<Self, &'static str> {
         const MALFORMED: &str = "is malformed";
-        let bytes = |name: &str| {
-            jwk[name].as_str().and_then(|text| URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()).ok_or(MALFORMED)
+        // Some providers omit the leading zeros of a number, and others add one for the sign.
+        let digits = |name: &str| {
+            let bytes = jwk[name].as_str().and_then(|text| URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok());
+            bytes.map(|bytes| bytes.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>()).ok_or(MALFORMED)
         };
         let may_verify = jwk["key_ops"].as_array().is_none_or(|operations| operations.iter().any(|it| it == "verify"));
         if !may_verify || jwk["use"].as_str().is_some_and(|purpose| purpose != "sig") {
@@ -81,17 +85,16 @@ impl JsonWebKey {
         }
         match (jwk["kty"].as_str(), jwk["alg"].as_str()) {
             (Some("RSA"), None | Some("RS256")) => {
-                let modulus = BigUint::from_bytes_be(&bytes("n")?);
-                if !(RSA_BITS_MIN..=RsaPublicKey::MAX_SIZE).contains(&modulus.bits()) {
+                let number = |name| digits(name).map(|digits| BoxedUint::from_be_slice_vartime(&digits));
+                let modulus = number("n")?;
+                if !RSA_BITS.contains(&modulus.bit_width()) {
                     return Err("must have 2048 to 4096 bits");
                 }
-                RsaPublicKey::new(modulus, BigUint::from_bytes_be(&bytes("e")?)).map(Self::Rs256).map_err(|_| MALFORMED)
+                PublicKey::new(modulus, number("e")?).map(Self::Rs256).map_err(|_| MALFORMED)
             }
             (Some("EC"), None | Some("ES256")) if jwk["crv"] == "P-256" => {
-                // Some providers encode a coordinate as an integer: without its leading zeros, or
-                // with one for the sign.
                 let coordinate = |name| {
-                    let digits = BigUint::from_bytes_be(&bytes(name)?).to_bytes_be();
+                    let digits = digits(name)?;
                     let zeros = COORDINATE_BYTES.checked_sub(digits.len());
                     zeros.map(|zeros| [vec![0; zeros], digits].concat()).ok_or(MALFORMED)
                 };
@@ -128,8 +131,8 @@ mod tests {
     #[test]
     fn coordinate_may_have_fewer_or_more_leading_zeros() {
         let key_of = |seed: u32| *SigningKey::from_slice(&Sha256::digest(seed.to_be_bytes())).unwrap().verifying_key();
-        let key = (0..).map(key_of).find(|key| key.to_encoded_point(false).as_bytes()[1] == 0).unwrap();
-        let point = key.to_encoded_point(false);
+        let key = (0..).map(key_of).find(|key| key.to_sec1_point(false).as_bytes()[1] == 0).unwrap();
+        let point = key.to_sec1_point(false);
         let [x, y] =
             [&point.as_bytes()[2..33], &[&[0], &point.as_bytes()[33..]].concat()].map(|it| URL_SAFE_NO_PAD.encode(it));
         let parsed = JsonWebKey::parse(&serde_json::json!({"kty": "EC", "crv": "P-256", "x": x, "y": y}));

@@ -14,8 +14,8 @@
 
 use std::borrow::Cow;
 
-use chacha20poly1305::aead::{Aead, AeadInPlace, KeyInit, Payload};
-use chacha20poly1305::{XChaCha20Poly1305, XNonce};
+use chacha20poly1305::XChaCha20Poly1305;
+use chacha20poly1305::aead::{Aead, AeadInOut, KeyInit, Payload};
 use sha2::{Digest, Sha256};
 
 use crate::{SECRET_BYTES_MIN, split_keys};
@@ -112,7 +112,8 @@ impl ClusterKeys {
             .into_iter()
             .for_each(|part| sealed.extend_from_slice(part));
         let associated = associated(&sealed[..HEAD_BYTES], destination, address);
-        let tag = cipher.encrypt_in_place_detached(&nonce.into(), &associated, &mut sealed[HEAD_BYTES + NONCE_BYTES..]);
+        let tag =
+            cipher.encrypt_inout_detached(&nonce.into(), &associated, (&mut sealed[HEAD_BYTES + NONCE_BYTES..]).into());
         sealed.extend_from_slice(&tag.expect("encryption fails only above 256 GiB"));
         sealed
     }
@@ -130,14 +131,13 @@ impl ClusterKeys {
             return Ok(Opened { bytes: bytes.into(), is_outdated: index > 0 });
         }
         let (head, rest) = bytes.split_at(HEAD_BYTES);
-        let (nonce, msg) = rest.split_at(NONCE_BYTES);
+        let (nonce, msg) = rest.split_first_chunk::<NONCE_BYTES>().ok_or(UnsealError::Forged)?;
         let destination =
             *destinations.iter().find(|destination| **destination as u8 == head[1]).ok_or(UnsealError::Forged)?;
         let mut keys = self.0.iter().enumerate().filter_map(|(index, key)| Some((index, key.as_ref()?)));
         let (index, (_, cipher)) =
             keys.find(|(_, (id, _))| *id == head[2..]).ok_or(UnsealError::OtherKey(destination))?;
-        let plain =
-            cipher.decrypt(XNonce::from_slice(nonce), Payload { msg, aad: &associated(head, destination, address) });
+        let plain = cipher.decrypt(nonce.into(), Payload { msg, aad: &associated(head, destination, address) });
         Ok(Opened { bytes: plain.map_err(|_| UnsealError::Forged)?.into(), is_outdated: index > 0 })
     }
 }

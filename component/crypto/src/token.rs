@@ -2,9 +2,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ed25519_dalek::{SigningKey, VerifyingKey};
-use jwt_compact::alg::{Ed25519, Hs256, Hs256Key};
-use jwt_compact::{Algorithm, AlgorithmExt, AlgorithmSignature, Header};
+use ed25519_dalek::{Signature, Signer, SigningKey, Verifier, VerifyingKey};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 
 use crate::{AccessClaims, GRANTS_CLAIM, SECRET_BYTES_MIN, UnverifiedJwt, split_keys};
@@ -15,7 +14,7 @@ pub struct TokenKeys(Vec<(String, TokenKey)>);
 /// A signing or verification key. The key determines the algorithm, never the token's header.
 /// Otherwise an attacker could use a public key as an HS256 secret.
 enum TokenKey {
-    Secret(Hs256Key),
+    Secret(Hmac<Sha256>),
     Public(VerifyingKey),
     Private(SigningKey),
 }
@@ -28,7 +27,7 @@ impl TokenKey {
         let bytes = |key: &str| <[u8; 32]>::try_from(URL_SAFE_NO_PAD.decode(key.trim_end_matches('=')).ok()?).ok();
         let key = match rest.split_once(':').ok_or(FORM)? {
             ("hs256", secret) if secret.len() < SECRET_BYTES_MIN => return Err("has a secret of fewer than 32 bytes"),
-            ("hs256", secret) => Self::Secret(Hs256Key::new(secret)),
+            ("hs256", secret) => Self::Secret(Hmac::new_from_slice(secret.as_bytes()).map_err(|_| FORM)?),
             ("ed25519", key) => {
                 let key = bytes(key).and_then(|key| VerifyingKey::from_bytes(&key).ok());
                 Self::Public(key.filter(|key| !key.is_weak()).ok_or(NO_KEY)?)
@@ -39,28 +38,36 @@ impl TokenKey {
         Ok((id.to_owned(), key))
     }
 
-    fn verify(&self, token: &UnverifiedJwt<'_>) -> Result<(), &'static str> {
+    fn algorithm(&self) -> &'static str {
         match self {
-            Self::Secret(key) => verify_with(&Hs256, key, token),
-            Self::Public(key) => verify_with(&Ed25519, key, token),
-            Self::Private(key) => verify_with(&Ed25519, &key.verifying_key(), token),
+            Self::Secret(_) => "HS256",
+            Self::Public(_) | Self::Private(_) => "EdDSA",
         }
     }
-}
 
-fn verify_with<A: Algorithm>(
-    algorithm: &A,
-    key: &A::VerifyingKey,
-    token: &UnverifiedJwt<'_>,
-) -> Result<(), &'static str> {
-    if algorithm.name() != token.algorithm() {
-        return Err("its alg does not match the algorithm of the key");
+    /// Returns `None` for a public key.
+    fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
+        match self {
+            Self::Secret(key) => Some(key.clone().chain_update(message).finalize().into_bytes().to_vec()),
+            Self::Public(_) => None,
+            Self::Private(key) => Some(key.sign(message).to_bytes().to_vec()),
+        }
     }
-    // `try_from_slice` may panic unless the length is checked first.
-    let is_valid = A::Signature::LENGTH.is_none_or(|length| length.get() == token.signature().len())
-        && A::Signature::try_from_slice(token.signature())
-            .is_ok_and(|signature| algorithm.verify_signature(&signature, key, token.message));
-    is_valid.then_some(()).ok_or("its signature is invalid")
+
+    fn verify(&self, token: &UnverifiedJwt<'_>) -> Result<(), &'static str> {
+        if self.algorithm() != token.algorithm() {
+            return Err("its alg does not match the algorithm of the key");
+        }
+        let (message, signature) = (token.message, token.signature());
+        let is_signed_by =
+            |key: &VerifyingKey| Signature::from_slice(signature).is_ok_and(|it| key.verify(message, &it).is_ok());
+        let is_valid = match self {
+            Self::Secret(key) => key.clone().chain_update(message).verify_slice(signature).is_ok(),
+            Self::Public(key) => is_signed_by(key),
+            Self::Private(key) => is_signed_by(&key.verifying_key()),
+        };
+        is_valid.then_some(()).ok_or("its signature is invalid")
+    }
 }
 
 impl TokenKeys {
@@ -81,15 +88,13 @@ impl TokenKeys {
     /// Creates a token with `claims`, signed by the first key.
     pub fn sign(&self, claims: &AccessClaims) -> Result<String, String> {
         let (id, key) = &self.0[0];
-        let (header, claims) = (Header::empty().with_key_id(id), jwt_compact::Claims::new(claims));
-        let token = match key {
-            TokenKey::Secret(key) => Hs256.token(&header, &claims, key),
-            TokenKey::Private(key) => Ed25519.token(&header, &claims, key),
-            TokenKey::Public(_) => {
-                return Err("the first key in token-keys is a public key; signing requires the private key".to_owned());
-            }
-        };
-        token.map_err(|error| error.to_string())
+        let header = serde_json::json!({ "alg": key.algorithm(), "kid": id }).to_string();
+        let claims = serde_json::to_string(claims).map_err(|error| error.to_string())?;
+        let message = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
+        let signature = key
+            .sign(message.as_bytes())
+            .ok_or("the first key in token-keys is a public key; signing requires the private key")?;
+        Ok(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 
     /// Verifies a token's signature and returns its claims. Uses the key named by `kid`, or tries

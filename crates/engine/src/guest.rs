@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use wasmtime::{ResourceLimiter, StoreContextMut, UpdateDeadline};
+use wasmtime::{ResourceLimiter, StoreHookState, UpdateDeadline};
 
 use crate::limits::Limits;
 use crate::lost::{Cause, Lost};
@@ -82,7 +82,7 @@ impl InstanceData {
     /// Handles a wasmtime epoch interruption. The first one in a call starts measuring CPU time. A
     /// later one aborts the call for exceeding its time limit, unless the thread was starved of CPU
     /// time.
-    pub(crate) fn on_deadline(mut store: StoreContextMut<'_, InstanceData>) -> wasmtime::Result<UpdateDeadline> {
+    pub(crate) fn on_deadline(mut store: StoreHookState<'_, InstanceData>) -> wasmtime::Result<UpdateDeadline> {
         let guest = store.data_mut();
         let limit = Duration::from_millis(guest.limits.call_ms.into());
         let now = thread_time();

@@ -216,7 +216,7 @@ fn saves_until_it_is_killed() {
     runtime.block_on(async {
         let loaded = checkpoints.load().await.expect("it loads");
         let first = loaded.parts.iter().map(version).max().unwrap_or(0) + 1;
-        for version in first.. {
+        for version in first..=u64::MAX {
             checkpoints.store(parts(version)).await.expect("it stores");
             println!("stored {version}");
             std::io::stdout().flush().expect("the parent reads stdout");
@@ -340,7 +340,7 @@ impl CheckpointStore for FailingCheckpointStore {
 
     fn store(&self, parts: Vec<Part>) -> BoxFuture<'_, Result<(), CheckpointError>> {
         let decrement = |left: u64| left.checked_sub(1);
-        if self.failures_left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, decrement).is_ok() {
+        if self.failures_left.try_update(Ordering::SeqCst, Ordering::SeqCst, decrement).is_ok() {
             return Box::pin(async { Err(CheckpointError("the disk is full".to_owned())) });
         }
         self.memory.store(parts)

@@ -184,7 +184,7 @@ fn retransmission_is_not_mistaken_for_current_state() {
     }
     cluster.run_for(600).expect("a run");
     let to_all = cluster.captured().into_iter().filter(|(published, _)| published.route == Route::Everyone);
-    let (_, last) = to_all.filter(|(published, _)| published.from == joiner).last().expect("it was sent again");
+    let (_, last) = to_all.rev().find(|(published, _)| published.from == joiner).expect("it was sent again");
     assert!(last.complete, "the new replica's last broadcast must report it as complete");
     converge(&mut cluster);
     for (id, name) in [(founder, "lost"), (founder, "failed"), (joiner, "failed")] {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tokio::time::{Sleep, sleep};
-use wasmtime::component::GuestTaskId;
+use wasmtime::component::TaskGroupId;
 use wasmtime::{Store, StoreContextMut};
 use wasmtime_wasi_http::WasiHttpView;
 use wasmtime_wasi_http::handler::{
@@ -273,7 +273,7 @@ impl WorkerState for InstanceLifecycle {
         &self,
         _store: StoreContextMut<'_, GuestState>,
         slot: ResponseSlot,
-        _task: GuestTaskId,
+        _tasks: TaskGroupId,
     ) -> Pin<Box<dyn Future<Output = ()> + 'static + Send + Sync>> {
         count(&self.metrics.requests);
         *slot.lock().unwrap() = Some(InFlightResponse::begin(&self.tracker));

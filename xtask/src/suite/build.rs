@@ -9,7 +9,6 @@ use super::plan::Level;
 use super::selection::Selection;
 use crate::component::{BuiltComponent, ComponentProfile};
 use crate::test_binary::TestBinary;
-use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 use crate::{broker_tests, command, members, quick_build};
 
@@ -25,26 +24,22 @@ pub(super) fn profile(selection: &Selection) -> ComponentProfile {
     if selection.needs(Need::ShippedComponent) { ComponentProfile::Shipped } else { ComponentProfile::Quick }
 }
 
-pub(super) fn test_binaries(
-    workspace: &Workspace,
-    toolchain: &Toolchain,
-    selection: &Selection,
-) -> Result<Vec<TestBinary>> {
+pub(super) fn test_binaries(workspace: &Workspace, selection: &Selection) -> Result<Vec<TestBinary>> {
     if selection.is_partial() {
-        return selected_binaries(workspace, toolchain, selection);
+        return selected_binaries(workspace, selection);
     }
     let mut build = match selection.level {
-        Level::Native => quick_build::native(workspace, toolchain, "build"),
+        Level::Native => quick_build::native(workspace, "build"),
         Level::Ci | Level::All => {
             quick_build::build_wasmtime(workspace)?;
-            quick_build::cargo(workspace, &BuiltComponent::build(workspace, toolchain)?, "build")
+            quick_build::cargo(workspace, &BuiltComponent::build(workspace)?, "build")
         }
     };
     TestBinary::build(&mut command::low_priority(build.args(["--bins", "--tests"])))
 }
 
-fn selected_binaries(workspace: &Workspace, toolchain: &Toolchain, selection: &Selection) -> Result<Vec<TestBinary>> {
-    let component = BuiltComponent::build_as(workspace, toolchain, profile(selection))?;
+fn selected_binaries(workspace: &Workspace, selection: &Selection) -> Result<Vec<TestBinary>> {
+    let component = BuiltComponent::build_as(workspace, profile(selection))?;
     let needed = PROGRAMS.iter().filter(|(need, _)| selection.needs(*need));
     let programs: Vec<String> = needed.map(|(_, name)| format!("--bin={name}")).collect();
     if !programs.is_empty() {

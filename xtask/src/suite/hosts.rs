@@ -21,7 +21,6 @@ use crate::rabbitmq::Installation;
 use crate::spin::{self, SpinPackage};
 use crate::test_binary::TestBinary;
 use crate::test_counts::TestCounts;
-use crate::toolchain::{Toolchain, ToolchainKind};
 use crate::upgrade::{self, EarlierBuild};
 use crate::workspace::Workspace;
 use crate::{
@@ -29,14 +28,8 @@ use crate::{
 };
 
 /// The client suites that run only with `--all`.
-const NIGHTLY_SUITES: [ClientSuite; 6] = [
-    ClientSuite::LambdaNodes,
-    ClientSuite::Runtimes,
-    ClientSuite::Vitest,
-    ClientSuite::OnlyNode,
-    ClientSuite::Outage,
-    ClientSuite::Schemathesis,
-];
+const NIGHTLY_SUITES: [ClientSuite; 5] =
+    [ClientSuite::Runtimes, ClientSuite::Vitest, ClientSuite::OnlyNode, ClientSuite::Outage, ClientSuite::Schemathesis];
 
 pub(super) struct OtherHosts<'a> {
     workspace: &'a Workspace,
@@ -134,14 +127,9 @@ impl<'a> OtherHosts<'a> {
 
     /// Builds the Spin applications and the Node host, and checks their components unless only some
     /// jobs run.
-    pub(super) fn build_guests(
-        &mut self,
-        toolchain: &Toolchain,
-        replica: &BuiltComponent,
-        counts: &mut TestCounts,
-    ) -> Result<()> {
+    pub(super) fn build_guests(&mut self, replica: &BuiltComponent, counts: &mut TestCounts) -> Result<()> {
         let (workspace, selection, bless) = (self.workspace, self.selection, self.bless);
-        let machine_paths = &machine_paths(workspace, toolchain)?;
+        let machine_paths = &machine_paths(workspace)?;
         let mut check = |artifact: Artifact<'_>| match selection.is_partial() {
             true => Ok(()),
             false => artifact::check(workspace, &artifact, bless, counts),
@@ -149,8 +137,8 @@ impl<'a> OtherHosts<'a> {
         if selection.needs(Need::Spin) {
             // The emulator runs only the newest guest, but a real Spin may need the other.
             let applications = match selection.level == Level::All || env::var_os("DAYFLY_SPIN").is_some() {
-                true => SpinPackage::package_all(workspace, toolchain, replica)?,
-                false => vec![SpinPackage::package_newest(workspace, toolchain, replica)?],
+                true => SpinPackage::package_all(workspace, replica)?,
+                false => vec![SpinPackage::package_newest(workspace, replica)?],
             };
             for SpinPackage { release, guest, .. } in &applications {
                 let (name, golden, imports) = (release.tests, release.golden, &spin::GUEST_IMPORTS);
@@ -160,7 +148,7 @@ impl<'a> OtherHosts<'a> {
             self.spin = applications.into_iter().next();
         }
         if selection.needs(Need::Embedded) {
-            let host = host_component::build(workspace, toolchain, replica.profile)?;
+            let host = host_component::build(workspace, replica.profile)?;
             let (golden, imports) = (host_component::GOLDEN, &host_component::IMPORTS);
             check(Artifact { name: "host_component", bytes: &host.bytes, golden, imports, machine_paths })?;
             embedded::transpile(workspace, replica, &host)?;
@@ -169,10 +157,10 @@ impl<'a> OtherHosts<'a> {
     }
 
     /// Builds the packages that contain a native binary.
-    pub(super) fn package(mut self, forced: Option<ToolchainKind>, binaries: &[TestBinary]) -> Result<Self> {
+    pub(super) fn package(mut self, binaries: &[TestBinary]) -> Result<Self> {
         let workspace = self.workspace;
         let (program, bootstrap) = match self.is_deployed {
-            true => (DayflyBinary::build(workspace, forced, &[])?, Bootstrap::Deployed),
+            true => (DayflyBinary::build(workspace, &[])?, Bootstrap::Deployed),
             false => (DayflyBinary::of_quick_build(workspace), Bootstrap::OfQuickBuild),
         };
         if self.selection.needs(Need::Lambda) {

@@ -27,11 +27,10 @@ pub(super) enum Need {
 
 /// The needs of each job, by the start of its label. The first match applies, and a job without
 /// one needs nothing.
-const NEEDS: [(&str, &[Need]); 35] = [
+const NEEDS: [(&str, &[Need]); 34] = [
     ("broker-tests", &[Program]),
     ("clients-alerts", &[]),
     ("clients-embedded", &[Broker, Program, Embedded]),
-    ("clients-lambdanodes", &[Broker, Program, Embedded]),
     ("clients-onlynode", &[Embedded]),
     ("clients-outage", &[BrokerNodes, Program]),
     ("clients-runtimes", &[Broker, Program, Embedded]),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::ids::dot::{Dot, Seq, WriterId};
 
@@ -17,7 +17,7 @@ pub struct Intervals {
 }
 
 /// Inline capacity is one interval, so nearly all sets need no heap allocation.
-type Spans = SmallVec<[(u64, u64); 1]>;
+type Spans = SmallVec<(u64, u64), 1>;
 
 /// `extend` inserts up to this many intervals one by one, and uses a linear merge for more.
 const FEW_SPANS: usize = 4;
@@ -26,7 +26,7 @@ impl Intervals {
     /// Creates the set of all numbers in `low..=high`.
     pub fn span(low: u64, high: u64) -> Self {
         assert!(low <= high, "an interval ends before it begins");
-        Self { spans: smallvec![(low, high)] }
+        Self { spans: SmallVec::from([(low, high)]) }
     }
 
     /// Returns whether the set is empty.
@@ -156,7 +156,7 @@ impl Intervals {
             self.spans.drain(from + common..to);
             self.spans.shrink_to_fit();
         } else {
-            self.spans.insert_many(from + common, union[common..].iter().copied());
+            self.spans.splice(to..to, union[common..].iter().copied());
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::live::{INLINE, LiveRef};
 use crate::ids::digest::Digest;
@@ -72,7 +72,7 @@ pub(super) struct Full {
 /// Tells an incremental checkpoint which of a writer's dots to save. Each pair is a block number
 /// (`seq / SAVE_BLOCK`) and the checkpoint version in which that block last changed, sorted by
 /// block. An unlisted block is saved with the nearest listed block before it.
-pub(super) type Changed = SmallVec<[(u64, u32); 1]>;
+pub(super) type Changed = SmallVec<(u64, u32), 1>;
 
 impl Writer {
     pub fn new(id: WriterId) -> Self {
@@ -184,7 +184,7 @@ impl Writer {
         match &self.state {
             WriterRepr::Plain { changed: 0, .. } => Cow::Owned(Changed::new()),
             WriterRepr::Plain { changed, .. } | WriterRepr::Inline { changed, .. } => {
-                Cow::Owned(smallvec![(0, *changed)])
+                Cow::Owned(SmallVec::from([(0, *changed)]))
             }
             WriterRepr::Full(full) => Cow::Borrowed(&full.changed),
         }

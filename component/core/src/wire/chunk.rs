@@ -44,7 +44,7 @@ pub struct ChunkPart {
 }
 
 /// One writer's entries in a chunk. There is nearly always just one, which is stored inline.
-pub type ChunkEntries = SmallVec<[ChunkEntry; 1]>;
+pub type ChunkEntries = SmallVec<ChunkEntry, 1>;
 
 /// A live entry in a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]

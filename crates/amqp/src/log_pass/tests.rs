@@ -35,7 +35,7 @@ impl Log {
         self.messages.push((Some(LOG_MARK.to_owned()), Some(pass.mark().to_string()), Vec::new()));
         for _ in 0..limit {
             let (kind, id, body) = &self.messages[next];
-            let offset = Some(next as u64).filter(|_| !self.hides_offsets);
+            let offset = (!self.hides_offsets).then_some(next as u64);
             let step = pass.handle(LogMessage { offset, kind: kind.as_deref(), id: id.as_deref(), body });
             (next, self.deliveries, *cursor) = (next + 1, self.deliveries + 1, pass.cursor());
             match step {

@@ -9,7 +9,7 @@ use quick_xml::events::BytesText;
 use super::report::{ConformanceReport, ScenarioOutcome, ScenarioResult};
 
 pub fn document(report: &ConformanceReport) -> std::io::Result<Vec<u8>> {
-    let mut writer = Writer::new_with_indent(Cursor::new(Vec::new()), b' ', 2);
+    let mut writer = Writer::new_with_indent(Cursor::new(Vec::new()), ' ', 2);
     let count = |cases: &[&ScenarioResult], word: &str| {
         cases.iter().filter(|case| case.outcome.label() == word).count().to_string()
     };
@@ -70,8 +70,8 @@ fn printable(text: &str) -> String {
 mod tests {
     use std::time::Duration;
 
-    use quick_xml::Reader;
     use quick_xml::events::Event;
+    use quick_xml::{Reader, XmlVersion};
     use serde_json::json;
 
     use super::*;
@@ -99,10 +99,11 @@ mod tests {
             match reader.read_event().expect("well-formed") {
                 Event::Eof => break,
                 Event::Start(element) | Event::Empty(element) => {
-                    let name = String::from_utf8_lossy(element.name().as_ref()).into_owned();
+                    let name = element.name().as_ref().to_owned();
                     if name == "failure" {
                         let attribute = element.try_get_attribute("message").expect("attributes").expect("a message");
-                        message = Some(attribute.unescape_value().expect("escaped").into_owned());
+                        message =
+                            Some(attribute.normalized_value(XmlVersion::Explicit1_0).expect("escaped").into_owned());
                     }
                     elements.push(name);
                 }

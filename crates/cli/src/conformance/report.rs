@@ -105,7 +105,7 @@ impl ConformanceReport {
         if let Err(error) = deployment.delete_keys(&deployment.run, None) {
             self.cleanup_warning = Some(format!(
                 "keys that begin with {} may be left over; delete them manually: {error:#}",
-                &deployment.run
+                deployment.run
             ));
         }
     }

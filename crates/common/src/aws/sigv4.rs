@@ -4,7 +4,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode, utf8_percent_encode};
 use sha2::digest::Output;
 use sha2::{Digest, Sha256};
@@ -55,7 +55,7 @@ pub fn sign(request: SignableRequest<'_>, credentials: KeyPair<'_>) -> Vec<(&'st
     if let Some(token) = credentials.session_token {
         headers.push(("x-amz-security-token", token.to_owned()));
     }
-    let (is_s3, body_hash) = (request.service == "s3", format!("{:x}", Sha256::digest(request.body)));
+    let (is_s3, body_hash) = (request.service == "s3", hex::encode(Sha256::digest(request.body)));
     headers.extend(is_s3.then(|| ("x-amz-content-sha256", body_hash.clone())));
     if is_s3 && request.method == "PUT" {
         headers.push(("content-md5", BASE64_STANDARD.encode(<md5::Md5 as md5::Digest>::digest(request.body))));
@@ -70,7 +70,7 @@ pub fn sign(request: SignableRequest<'_>, credentials: KeyPair<'_>) -> Vec<(&'st
         canonical_query(request.query),
     );
     let scope = format!("{date}/{}/{}/aws4_request", request.region, request.service);
-    let to_sign = format!("AWS4-HMAC-SHA256\n{stamp}\n{scope}\n{:x}", Sha256::digest(canonical));
+    let to_sign = format!("AWS4-HMAC-SHA256\n{stamp}\n{scope}\n{}", hex::encode(Sha256::digest(canonical)));
     let mut key = format!("AWS4{}", credentials.secret_access_key).into_bytes();
     for part in [date, request.region, request.service, "aws4_request"] {
         key = hmac_sha256(&key, part).to_vec();
@@ -78,8 +78,10 @@ pub fn sign(request: SignableRequest<'_>, credentials: KeyPair<'_>) -> Vec<(&'st
     let signature = hmac_sha256(&key, &to_sign);
     headers.retain(|(name, _)| *name != "host");
     let id = credentials.access_key_id;
-    let authorization =
-        format!("AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={names}, Signature={signature:x}");
+    let authorization = format!(
+        "AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={names}, Signature={}",
+        hex::encode(signature)
+    );
     headers.push(("authorization", authorization));
     headers
 }

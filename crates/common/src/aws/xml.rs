@@ -9,7 +9,7 @@ pub fn xml_texts(xml: &str, name: &str) -> impl Iterator<Item = String> {
     std::iter::from_fn(move || {
         loop {
             match reader.read_event().ok()? {
-                Event::Start(start) if start.local_name().as_ref() == name.as_bytes() => {
+                Event::Start(start) if start.local_name().as_ref() == name => {
                     return Some(reader.read_text(start.name()).ok()?.trim().to_owned());
                 }
                 Event::Eof => return None,

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use http::Uri;
 use ureq::Proxy;
@@ -36,7 +36,9 @@ pub fn proxy_for(uri: &Uri) -> Option<Proxy> {
 /// names a PEM file, trusts just that.
 pub fn tls(only: Option<&Path>) -> Result<TlsConfig, String> {
     let roots = only.map_or_else(default_roots, |file| certificates(file).map(RootCerts::from))?;
-    Ok(TlsConfig::builder().root_certs(roots).build())
+    #[expect(deprecated, reason = "the alternative, aws-lc, adds up to a second to a cold start")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    Ok(TlsConfig::builder().root_certs(roots).unversioned_rustls_crypto_provider(provider).build())
 }
 
 fn default_roots() -> Result<RootCerts, String> {

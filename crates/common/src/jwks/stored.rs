@@ -1,7 +1,7 @@
 //! Shares a [`JwksCache`] among short-lived instances through a key-value store.
 
 use dayfly_amqp::Secret;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use serde_json::json;
 use sha2::Sha256;
 

@@ -72,7 +72,7 @@ async fn listen(channel: &Channel, names: &Names) -> Result<bool, BrokerError> {
 pub(super) fn report_if_forwarded(shared: &Arc<AmqpContext>, delivery: &Delivery) {
     let now_if_due = |last: u64| Some(system_now_ms()).filter(|now| now.abs_diff(last) >= REPORT_EVERY_MS);
     let reported_ms = &shared.federation_reported_ms;
-    if !is_forwarded(delivery) || reported_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, now_if_due).is_err() {
+    if !is_forwarded(delivery) || reported_ms.try_update(Ordering::Relaxed, Ordering::Relaxed, now_if_due).is_err() {
         return;
     }
     warn!("{FEDERATION_WARNING}");

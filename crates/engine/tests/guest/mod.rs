@@ -31,7 +31,7 @@ fn component(text: &str) -> Vec<u8> {
     resolve.push_str("random.wit", RANDOM_WIT).expect("it is WIT");
     let package = resolve.push_str("hostile.wit", HOSTILE_WIT).expect("it is WIT");
     let world = resolve.select_world(&[package], Some("hostile")).expect("it has that world");
-    embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8)
+    embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8, false)
         .expect("the module takes its metadata");
     let mut encoder = ComponentEncoder::default();
     encoder.validate(true);

@@ -43,14 +43,14 @@ impl ParsedHtmlReport {
                 }
                 Event::Empty(element) => page.element(&element, &mut ids),
                 Event::End(_) => depth -= 1,
-                Event::Text(text) => page.text.push_str(&text.decode().expect("UTF-8")),
+                Event::Text(text) => page.text.push_str(&text),
                 Event::GeneralRef(name) => match &*name {
-                    b"lt" => page.text.push('<'),
-                    b"gt" => page.text.push('>'),
-                    b"amp" => page.text.push('&'),
-                    b"quot" => page.text.push('"'),
-                    b"apos" => page.text.push('\''),
-                    other => panic!("unknown XML entity {:?}", String::from_utf8_lossy(other)),
+                    "lt" => page.text.push('<'),
+                    "gt" => page.text.push('>'),
+                    "amp" => page.text.push('&'),
+                    "quot" => page.text.push('"'),
+                    "apos" => page.text.push('\''),
+                    other => panic!("unknown XML entity {other:?}"),
                 },
                 Event::DocType(_) => {}
                 other => panic!("unexpected {other:?}"),
@@ -64,12 +64,12 @@ impl ParsedHtmlReport {
     }
 
     fn element(&mut self, element: &BytesStart<'_>, ids: &mut BTreeSet<String>) {
-        let name = String::from_utf8_lossy(element.name().as_ref()).to_lowercase();
+        let name = element.name().as_ref().to_lowercase();
         assert!(!ACTIVE.contains(&name.as_str()), "there is a <{name}>");
         for attribute in element.attributes() {
             let attribute = attribute.expect("well-formed attributes");
-            let key = String::from_utf8_lossy(attribute.key.as_ref()).to_lowercase();
-            let value = attribute.unescape_value().expect("escaped").into_owned();
+            let key = attribute.key.as_ref().to_lowercase();
+            let value = attribute.normalized_value(quick_xml::XmlVersion::Explicit1_0).expect("escaped").into_owned();
             let local = key.rsplit(':').next().unwrap_or_default();
             assert!(!FETCHING.contains(&local) && !local.starts_with("on"), "<{name}> has {key}={value:?}");
             assert!(key == "xmlns" || !value.contains("//") && !value.contains("url("), "<{name}> has {key}={value:?}");

@@ -17,10 +17,14 @@ use rustls::{CertificateError, ClientConfig, RootCertStore};
 const PLAIN_BYTES: usize = 16 << 10;
 const RECORD_BYTES: usize = PLAIN_BYTES + 2_048;
 
-getrandom::register_custom_getrandom!(fill_randomly);
-
-fn fill_randomly(bytes: &mut [u8]) -> Result<(), getrandom::Error> {
-    bytes.chunks_mut(8).for_each(|chunk| chunk.copy_from_slice(&random().to_le_bytes()[..chunk.len()]));
+/// The custom backend of `getrandom`, from which the TLS provider takes its randomness.
+#[unsafe(no_mangle)]
+unsafe extern "Rust" fn __getrandom_v03_custom(destination: *mut u8, length: usize) -> Result<(), getrandom::Error> {
+    let bytes = std::iter::repeat_with(random).flat_map(u64::to_le_bytes);
+    for (offset, byte) in bytes.take(length).enumerate() {
+        // SAFETY: `getrandom` passes a buffer of `length` bytes, which may be uninitialised.
+        unsafe { destination.add(offset).write(byte) };
+    }
     Ok(())
 }
 
