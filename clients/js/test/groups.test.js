@@ -162,7 +162,7 @@ test("node:http replaces fetch, unless fetch has a custom dispatcher", async (t)
   );
   await (await fetch(url)).text();
   await new Dayfly(url).status();
-  const name = Symbol.for("undici.globalDispatcher.1");
+  const name = Symbol.for("undici.globalDispatcher.2");
   const standard = globalThis[name];
   globalThis[name] = new standard.constructor({ connect: { ca: "made-up" } });
   await new Dayfly(url).status().finally(() => (globalThis[name] = standard));

@@ -3,7 +3,7 @@
 /** @type {any} */
 const scope = globalThis;
 /** Where the package undici and Node keep the dispatcher of `fetch`. */
-const DISPATCHERS = [1, 2].map((version) => Symbol.for(`undici.globalDispatcher.${version}`));
+const DISPATCHER = Symbol.for("undici.globalDispatcher.2");
 /** Set by Lambda, Vercel, Netlify, Cloud Run, Google Cloud Functions, Azure Functions and OpenWhisk. */
 const FUNCTION_VARIABLES = [
   "AWS_LAMBDA_FUNCTION_NAME",
@@ -43,7 +43,7 @@ export function groupsByDefault() {
 
 /** Returns whether `node:http` reaches a server just as `fetch` would. */
 export function isFetchUnconfigured() {
-  return hasNodeFetch() && DISPATCHERS.every((name) => !scope[name] || testOnce(scope[name], isDefaultAgent));
+  return hasNodeFetch() && (!scope[DISPATCHER] || testOnce(scope[DISPATCHER], isDefaultAgent));
 }
 
 /** Loads a module of Node without an import, which bundlers for other runtimes would reject. */
