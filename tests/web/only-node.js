@@ -6,7 +6,7 @@ import { execFileSync } from "node:child_process";
 import { cpSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { after, test } from "node:test";
-import { eventually, freePort, serve, start } from "../../clients/js/test/servers.js";
+import { freePort, serve, start } from "../../clients/js/test/servers.js";
 import { blocks } from "../../hosts/node/test/pages.js";
 import { develop, offline } from "../../hosts/node/test/workers/wrangler.js";
 import { browse, download, restore, ROOT, shows } from "./browser.js";
@@ -97,7 +97,9 @@ test("a day with only Node", async (t) => {
     await page.fill("#flag-name", "sale");
     await page.press("#flag-name", "Enter");
     await page.getByRole("switch", { name: "sale" }).click();
-    await eventually(async () => assert.equal(await page.getByLabel("Rollout of sale").inputValue(), "100"));
+    // The row shows the new value at once, before the write is acknowledged.
+    await shows(page, "#flags li:has(a[href*=sale]) .status", "Saved.");
+    assert.equal(await page.getByLabel("Rollout of sale").inputValue(), "100");
     assert.equal(await (await fetch(server.url)).text(), "Everything is half price\n");
     page.removeAllListeners("dialog");
     await checkBasicEdits(page);
