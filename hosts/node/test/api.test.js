@@ -172,7 +172,8 @@ test("options override variables, and invalid ones are named", async (t) => {
 });
 
 test("the declarations list exactly the documented settings", () => {
-  const rows = readPage("docs/reference/settings.md").matchAll(/^\| `([\w-]+)`.*? \| [\w, ]*\bembedded\b[\w, ]* \|/gm);
+  const row = /^\| `([\w-]+)`(?:\\\||[^|])*\| [\w, ]*\bembedded\b/gm;
+  const rows = readPage("docs/reference/settings.md").matchAll(row);
   const documented = Array.from(rows, ([, name]) => name.replace(/-(.)/g, (_, letter) => letter.toUpperCase()));
   const declared = /interface Settings [^}]*/.exec(readPage("hosts/node/index.d.ts"))[0].match(/(?<=^ {2})\w+/gm);
   assert.deepEqual(declared.sort(), documented.sort());
