@@ -41,19 +41,19 @@ services:
 
   node-1:
     <<: *node
-    command: [node, --name, node-1, --keep]
+    command: [node, --name, node-1, --freeze-on-exit]
     ports: ["127.0.0.1:8081:8080"]
     volumes: ["node-1:/var/lib/dayfly"]
 
   node-2:
     <<: *node
-    command: [node, --name, node-2, --keep]
+    command: [node, --name, node-2, --freeze-on-exit]
     ports: ["127.0.0.1:8082:8080"]
     volumes: ["node-2:/var/lib/dayfly"]
 
   node-3:
     <<: *node
-    command: [node, --name, node-3, --keep]
+    command: [node, --name, node-3, --freeze-on-exit]
     ports: ["127.0.0.1:8083:8080"]
     volumes: ["node-3:/var/lib/dayfly"]
 

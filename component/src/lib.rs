@@ -9,7 +9,7 @@
 
 mod allocator;
 mod bindings {
-    wit_bindgen::generate!({ path: "../wit", world: "overlaid-replica", generate_all });
+    wit_bindgen::generate!({ path: "../wit", world: "replica", generate_all });
 }
 mod conversion;
 #[cfg(target_family = "wasm")]

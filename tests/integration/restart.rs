@@ -86,14 +86,14 @@ fn restore_from_log<const N: usize>(cluster: &str, nodes: [NodeProcess; N]) -> R
         await_that("the log has a snapshot", || node.status().map(|it| it.log.snapshot > 0 && !it.log.checking))?;
     }
     nodes.into_iter().try_for_each(NodeProcess::kill)?;
-    let late = NodeProcess::start(cluster, "late", &["--log"])?;
+    let late = NodeProcess::start(cluster, "late", &["--broker-log"])?;
     late.await_ready()?;
     Ok(late)
 }
 
 fn lost_disk() -> Result<()> {
     let cluster = fresh_cluster("disk");
-    let log = ["--log"];
+    let log = ["--broker-log"];
     let nodes = [NodeProcess::start(&cluster, "a", &log)?, NodeProcess::start(&cluster, "b", &log)?];
     nodes.iter().try_for_each(NodeProcess::await_ready)?;
     ensure!(increment(&nodes[0])? == 200);
@@ -123,12 +123,12 @@ fn lost_disk() -> Result<()> {
 
 fn lost_disk_and_joiner() -> Result<()> {
     let cluster = fresh_cluster("newlog");
-    let old = NodeProcess::start(&cluster, "old", &["--log"])?;
+    let old = NodeProcess::start(&cluster, "old", &["--broker-log"])?;
     old.await_ready()?;
     old.client()?.send("POST", UNTOUCHED, &[], br#"{"increment":7}"#)?.value()?;
     old.freeze()?;
     lose_disk()?;
-    let joiner = NodeProcess::start(&cluster, "joiner", &["--log"])?;
+    let joiner = NodeProcess::start(&cluster, "joiner", &["--broker-log"])?;
     joiner.await_ready()?;
     ensure!(increment(&joiner)? == 200);
     old.thaw()?;
@@ -146,10 +146,10 @@ fn new_log_and_directory() -> Result<()> {
     old.await_ready()?;
     old.client()?.send("POST", UNTOUCHED, &[], br#"{"increment":7}"#)?.value()?;
     old.leave()?;
-    let joiner = NodeProcess::start(&cluster, "joiner", &["--log"])?;
+    let joiner = NodeProcess::start(&cluster, "joiner", &["--broker-log"])?;
     joiner.await_ready()?;
     ensure!(increment(&joiner)? == 200);
-    let old = NodeProcess::start(&cluster, "old", &["--log", "--data", data])?;
+    let old = NodeProcess::start(&cluster, "old", &["--broker-log", "--data", data])?;
     settle(&[&old, &joiner], TIMEOUT)?;
     let late = restore_from_log(&cluster, [old, joiner])?;
     ensure!(late.client()?.get(UNTOUCHED)?.value()? == 7);

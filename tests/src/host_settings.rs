@@ -25,7 +25,7 @@ pub fn host_settings(
         ("burst-ms", overrides.burst_ms.or(defaults.burst_ms).map(u64::from), 1),
         ("combine-above", overrides.combine_above.or(defaults.combine_above).map(u64::from), 1),
         ("combine-ms", overrides.combine_ms.or(defaults.combine_ms).map(u64::from), 1),
-        ("log-mib", overrides.log_bytes.or(defaults.log_bytes), MIB),
+        ("broker-log-mib", overrides.log_bytes.or(defaults.log_bytes), MIB),
     ];
     let has_unsupported = [overrides, defaults].into_iter().any(|settings| {
         settings.host.is_some()

@@ -48,8 +48,6 @@ use crate::types::operation::Operation;
 use crate::values::catalog::SystemCatalog;
 use crate::values::cell::DataType;
 
-#[allow(deprecated, reason = "these are the deprecated aliases")]
-pub use crate::compat::{Gate, Pass};
 pub(crate) use export::ExportQuery;
 pub(crate) use export_line::ExportLine;
 pub use gate::{AuthGate, Authorized};

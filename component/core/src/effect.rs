@@ -1,7 +1,6 @@
 //! The effects that a call on a replica returns for the host to carry out. These types mirror
 //! `wit/types.wit` and `wit/outbox.wit`, which document them in full.
 
-pub use crate::compat::Verdict;
 use crate::time::Timestamp;
 
 /// The destination of a frame.

@@ -23,7 +23,6 @@
 //! `docs/internals/architecture.md` has an overview.
 
 pub mod api;
-mod compat;
 pub mod config;
 mod dissemination;
 pub mod effect;

@@ -33,8 +33,8 @@ fn no_layer_uses_one_above_it() {
     let mut files = Vec::new();
     sources(&root, &mut files);
     let mut violations = Vec::new();
-    // The crate root and the deprecated aliases only re-export items of the layers.
-    let exempt = ["lib.rs", "compat.rs", "tests.rs"];
+    // The crate root only re-exports items of the layers.
+    let exempt = ["lib.rs", "tests.rs"];
     for file in files.iter().filter(|file| !exempt.iter().any(|name| file.ends_with(name))) {
         let module = file.strip_prefix(&root).expect("the file was listed under src").with_extension("");
         let own = module.iter().next().and_then(|name| layer_of(name.to_str()?));

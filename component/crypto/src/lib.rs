@@ -6,7 +6,6 @@
 //! token.
 
 mod claims;
-mod compat;
 mod jwks;
 mod jwt;
 mod provider;
@@ -15,8 +14,6 @@ mod seal;
 mod token;
 
 pub use claims::{AccessClaims, AccessGrant, GRANTS_CLAIM, Right};
-#[allow(deprecated, reason = "these are the deprecated aliases")]
-pub use compat::{Claims, Grant};
 pub use jwks::JsonWebKeySet;
 pub use jwt::UnverifiedJwt;
 pub use provider::{IdentityProvider, ProviderTokenError};

@@ -85,7 +85,7 @@ fn check_name(name: &str) -> Result<(), String> {
             Err(format!("{name} is not supported by an embedded replica, only by: {}", setting.users.join(", ")))
         }
         None => {
-            let similar = closest(name, table::used_by(EMBEDDED).map(|setting| setting.names[0]));
+            let similar = closest(name, table::used_by(EMBEDDED).map(|setting| setting.key));
             let hint = similar.map(|name| format!("; did you mean {name}?")).unwrap_or_default();
             Err(format!("unknown setting {}{hint}", name.escape_debug()))
         }
@@ -152,8 +152,8 @@ mod tests {
 
     #[test]
     fn an_option_overrides_the_variable_of_any_alias() {
-        let environment = [("DAYFLY_BROKER", "amqp://localhost"), ("DAYFLY_BROKER_LOG_MIB", "32")];
-        for (settings, mib) in [(&[][..], 32), (&[("log-mib", "16")], 16), (&[("log-mib", "")], 512)] {
+        let environment = [("DAYFLY_BROKER", "amqp://localhost"), ("DAYFLY_BROKER_LOG", "false")];
+        for (settings, mib) in [(&[][..], 0), (&[("log", "true")], 512), (&[("log", "")], 512)] {
             assert_eq!(read(settings, &environment).unwrap().shared.durability.log_bytes, mib << 20);
         }
     }

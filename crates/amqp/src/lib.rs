@@ -23,7 +23,6 @@
 
 mod ack_tracker;
 mod bounds;
-mod compat;
 mod delivery_limit;
 mod error;
 mod federation;
@@ -45,8 +44,6 @@ mod url;
 
 pub use ack_tracker::{Ack, AckTracker};
 pub use bounds::{Bounds, QueueType};
-#[allow(deprecated, reason = "these are the deprecated aliases")]
-pub use compat::{Ledger, Verdict};
 pub use delivery_limit::DeliveryLimit;
 pub use error::{Hints, Refusal, existing_number, is_of_no_queue, is_of_node_down, is_of_other_type, lacks_streams};
 pub use federation::{FEDERATION_WARNING, FORWARDING_HEADERS};

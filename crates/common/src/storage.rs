@@ -10,11 +10,9 @@
 //! | `state:PASS-pass-CURSOR_STAMP` | the same, from one step of a [pass](shared) |
 //! | `plan:PASS` | the keys that an unfinished pass replaces, one per line |
 //! | `lock:TIME-STAMP` | nothing; an instance is compacting |
-//! | `write:STAMP` | a frame of writes, which older versions stored instead of a delta |
 //!
-//! Older versions read each `state` value as an ordinary bundle and ignore plans and locks, so they
-//! can share a store with this version. They used `/` as the key separator, which some stores
-//! reject. Such keys are still loaded and compacted.
+//! A store from an early release may also have `write:STAMP`, a frame of writes, and keys with `/`
+//! as the separator. Only a load tells these apart. A compaction replaces them like the others.
 //!
 //! Each stamp has the checksum of its value, and the id of a pass has that of its plan. A damaged
 //! value leads to a [`recovery`].
@@ -43,8 +41,7 @@ use compaction::{Blob, Compaction, LiveState, Rewrite, Tuning, Writers, writers_
 use keys::{KeyKind, StoreKeys};
 use recovery::Damage;
 
-/// How many individually stored writes (deltas, or replication messages from older versions) may
-/// accumulate before they are compacted.
+/// How many individually stored writes may accumulate before they are compacted.
 pub const WRITES_MAX: usize = 32;
 /// How many values are read or deleted at once. A host may combine them into one call.
 const BATCH_MAX: usize = 256;
@@ -97,7 +94,7 @@ pub struct KeyValueCheckpoints<V> {
 struct KnownValue {
     bytes: usize,
     /// The ids of the writers whose data the value contains, if the value is part of a checkpoint.
-    /// `None` for a delta, or for a replication message stored by an older version.
+    /// `None` for an individually stored write.
     writers: Option<Writers>,
     /// The contents of a delta that is small enough to be merged.
     chunks: Option<Vec<Vec<u8>>>,

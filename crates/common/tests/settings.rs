@@ -49,7 +49,6 @@ fn all_hosts_share_defaults_and_spellings() {
             (&[("store-mib", "128")], 1_024),
             (&[("log", "on")], 512),
             (&[("broker-log", "0")], 0),
-            (&[("log-mib", "16")], 16),
             (&[("broker-log-mib", "16")], 16),
             (&[("broker-log", "false"), ("broker-log-mib", "16")], 0),
         ] {
@@ -57,7 +56,7 @@ fn all_hosts_share_defaults_and_spellings() {
         }
         assert_eq!(log_mib(host, &[("broker", "s3://b/p"), ("data", ":memory:"), ("broker-log", "false")]), 0);
     }
-    assert_eq!(log_mib(SPIN, &[RABBITMQ, ("log-mib", "0")]), 512);
+    assert_eq!(log_mib(SPIN, &[RABBITMQ, ("broker-log-mib", "0")]), 512);
 }
 
 #[test]

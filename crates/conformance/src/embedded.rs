@@ -68,19 +68,4 @@ mod tests {
         let on_disk = names(read_directory(&directory).expect("valid scenarios"));
         assert_eq!(names(scenarios().expect("valid scenarios")), on_disk);
     }
-
-    #[test]
-    fn filter_accepts_current_and_former_names() {
-        let all = scenarios().expect("valid scenarios");
-        let selected = |filter: &str| -> Vec<&str> {
-            all.iter().filter(|scenario| scenario.matches(filter)).map(|scenario| &*scenario.name).collect()
-        };
-        for filter in ["json_parsing_memory_is_bounded", "json_that_swells", "swells"] {
-            assert_eq!(selected(filter), ["json_parsing_memory_is_bounded"]);
-        }
-        assert!(selected("no such scenario").is_empty());
-        let former_names: Vec<&str> = all.iter().filter_map(|scenario| scenario.formerly.as_deref()).collect();
-        assert!(former_names.len() >= 98, "users' filters may depend on every former name");
-        assert!(former_names.iter().all(|name| !selected(name).is_empty()));
-    }
 }

@@ -21,8 +21,6 @@ pub const STEPS_MAX: usize = 100_000;
 pub struct ConformanceScenario {
     /// The scenario's name, which is unique in the suite and consists of `a-z`, `0-9` and `_`.
     pub name: String,
-    /// The name that earlier releases used, if it differs.
-    pub formerly: Option<String>,
     /// One-line description of the behavior that the scenario checks.
     pub checks: String,
     /// Name of the file that defines the scenario, without its directory.
@@ -39,11 +37,6 @@ pub struct ConformanceScenario {
 }
 
 impl ConformanceScenario {
-    /// Returns whether the scenario's current or former name contains `filter`.
-    pub fn matches(&self, filter: &str) -> bool {
-        iter::once(&self.name).chain(&self.formerly).any(|name| name.contains(filter))
-    }
-
     /// Returns whether the scenario uses long polls or event streams, which need an HTTP server.
     pub fn waits(&self) -> bool {
         self.steps.iter().any(|line| matches!(&line.step, ScenarioStep::CheckResponse(check) if check.waits()))
@@ -69,7 +62,6 @@ struct ScenarioFile {
 #[serde(deny_unknown_fields)]
 struct ScenarioTable {
     name: String,
-    formerly: Option<String>,
     checks: String,
     #[serde(default)]
     config: ScenarioSettings,
@@ -146,8 +138,8 @@ fn resolve(mut table: ScenarioTable, file: &str) -> Result<ConformanceScenario> 
         steps.iter().any(|line| line.step.is_assertion()),
         "{name}: no step checks anything, so the scenario cannot fail"
     );
-    let ScenarioTable { formerly, checks, config, one_writer, seeds, .. } = table;
-    Ok(ConformanceScenario { name, formerly, checks, file: file.to_owned(), config, one_writer, seeds, steps })
+    let ScenarioTable { checks, config, one_writer, seeds, .. } = table;
+    Ok(ConformanceScenario { name, checks, file: file.to_owned(), config, one_writer, seeds, steps })
 }
 
 fn outline(table: &toml::Table) -> String {

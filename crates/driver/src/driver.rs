@@ -123,7 +123,6 @@ struct CatchUp {
 ///     prompt: true,
 ///     save_every: Duration::ZERO,
 ///     log_over_link: false,
-///     is_model: false,
 /// };
 /// let now = Now { wall: Duration::from_secs(1_000), steady: Duration::ZERO };
 /// let mut driver = Driver::<MyHost>::new(policy, now);

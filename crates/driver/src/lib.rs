@@ -16,7 +16,6 @@
 //! Differences between platforms are expressed in the [`Policy`].
 
 mod backoff;
-mod compat;
 mod confirm_watch;
 mod drain;
 mod driver;
@@ -38,7 +37,6 @@ mod task;
 mod tests;
 
 pub use backoff::Backoff;
-pub use compat::Verdict;
 pub use driver::{BEST_EFFORT_WAIT, Driver, EAGER_WAIT, PeerStatus, Recency, ShortPolicy, StoreCondition, Throttling};
 pub use durability::Disclosure;
 pub use host::{BrokerOutcome, Effects, FrameId, Host, Now, Receipt, Timestamp};

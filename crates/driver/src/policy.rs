@@ -120,7 +120,7 @@ impl Lease {
 
     /// Returns how long an automatic freeze waits for the broker to confirm pending frames, and
     /// then to close the connection. Frames still unconfirmed are resent after the replica wakes.
-    pub fn freeze_patience(self) -> Duration {
+    pub(crate) fn freeze_patience(self) -> Duration {
         match self {
             Self::Standing { .. } | Self::Invoked { .. } => SETTLE_MAX,
             // The platform freezes the process `margin_ms` after the replica starts to suspend, so
@@ -148,6 +148,4 @@ pub struct Policy {
     /// Whether the broker log is read over the same connection as the replica's other traffic, so
     /// that a disconnect aborts the read.
     pub log_over_link: bool,
-    /// This field has no effect. It is kept so that existing hosts compile.
-    pub is_model: bool,
 }

@@ -67,7 +67,6 @@ const POLICY: Policy = Policy {
     prompt: false,
     save_every: Duration::ZERO,
     log_over_link: false,
-    is_model: false,
 };
 
 const STANDING: Lease = Lease::Standing { lease_ms: 10_000 };

@@ -6,9 +6,9 @@ use std::time::Duration;
 use dayfly_common::jwks::{JwksCache, JwksStep, WAIT_MS, load_error};
 use dayfly_common::settings::{JwksSource, ProviderSettings};
 
-use crate::contract::{Request, Response};
+use crate::contract::{Pass, Request, Response};
 use crate::instance::{Instance, not_started};
-pub use crate::keys::{Keys, Pass};
+pub use crate::keys::Keys;
 use crate::lost::Lost;
 use crate::runtime::Runtime;
 use crate::world::{SystemWorld, system_now_ms};
@@ -52,8 +52,8 @@ impl Gate {
     /// Like [`Self::of`], but also accepts the tokens of an identity provider, if one is given.
     ///
     /// # Errors
-    /// Fails if the settings or a local JWKS are invalid, or if the component is too old. A URL is
-    /// not fetched yet, so that a replica can start while the provider is down.
+    /// Fails if the settings or a local JWKS are invalid. A URL is not fetched yet, so that a
+    /// replica can start while the provider is down.
     pub fn with_provider(
         runtime: &Runtime,
         settings: Option<ProviderSettings>,
@@ -115,8 +115,8 @@ fn lock(state: &Mutex<AccessGateState>) -> MutexGuard<'_, AccessGateState> {
 
 impl AccessGateState {
     fn check(&mut self, request: &Request) -> Result<(Result<Pass, Response>, JwksStep), Lost> {
-        let (checked, verified) =
-            self.call(|instance| Ok((instance.check(request)?, instance.provider_verified()?)))?;
+        let checked = self.call(|instance| instance.check(request))?;
+        let verified = if self.provider.is_some() { self.call(|instance| instance.provider_verified())? } else { None };
         let step = match self.provider.as_ref().zip(verified) {
             Some((provider, is_verified)) => provider.cache.step(is_verified, system_now_ms()),
             None => JwksStep::Proceed,

@@ -50,7 +50,7 @@ pub use federation::is_federated;
 use pool::{ConnectionHandle, Pool};
 
 /// Maximum number of links that share a connection. The broker's channel limit may lower it.
-pub const LINKS_MAX: usize = 100;
+const LINKS_MAX: usize = 100;
 
 /// An AMQP broker client for one cluster. It connects when the first replica attaches.
 pub struct AmqpBroker {

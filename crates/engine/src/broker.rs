@@ -190,7 +190,7 @@ pub enum LinkEvent {
 }
 
 /// Timeout of [`Link::probe`].
-pub const PROBE_MAX: Duration = Duration::from_secs(2);
+pub(crate) const PROBE_MAX: Duration = Duration::from_secs(2);
 
 /// A message delivered by the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,30 +1,7 @@
-//! Types for the webhook requests that triggers make (`wit/calls.wit`). The host chooses the HTTP
+//! Configures the webhook requests that triggers make (`wit/calls.wit`). The host chooses the HTTP
 //! client; the `webhook` module provides one.
 
-use wasmtime::component::{ComponentType, Lift, Lower};
-
-/// An HTTP `POST` request of a trigger (`calls.call`). It does not implement `Debug`, since its URL
-/// and headers may contain secrets.
-#[derive(Clone, ComponentType, Lift)]
-#[component(record)]
-#[allow(missing_docs, reason = "documented in wit/")]
-pub struct Call {
-    pub id: u64,
-    pub url: String,
-    pub headers: Vec<(String, String)>,
-    pub body: Vec<u8>,
-    #[component(name = "aws-region")]
-    pub aws_region: Option<String>,
-}
-
-/// The status and `Location` header of a webhook response (`calls.reply`).
-#[derive(Clone, Debug, PartialEq, Eq, ComponentType, Lower)]
-#[component(record)]
-#[allow(missing_docs, reason = "documented in wit/")]
-pub struct CallReply {
-    pub status: u16,
-    pub location: Option<String>,
-}
+use crate::contract::{Call, CallReply};
 
 /// The hosts that a replica's triggers may call, and the HTTP client to use.
 #[derive(Clone, Debug)]

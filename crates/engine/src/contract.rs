@@ -12,8 +12,12 @@ wasmtime::component::bindgen!({
     additional_derives: [PartialEq],
 });
 
+pub use exports::dayfly::replica::access::Pass;
 pub use exports::dayfly::replica::api::{Request, Response};
+pub(crate) use exports::dayfly::replica::bucket::LogEnd;
+pub use exports::dayfly::replica::calls::{Call, Reply as CallReply};
 pub use exports::dayfly::replica::checkpoint::{Part, Saved};
 pub use exports::dayfly::replica::lifecycle::{Config, Started};
 pub use exports::dayfly::replica::outbox::{Receipt, Verdict};
+pub(crate) use exports::dayfly::replica::pipeline::Reply as PipelineReply;
 pub use exports::dayfly::replica::types::{Effects, Frame, FrameId, Route, Timestamp};

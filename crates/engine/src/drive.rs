@@ -215,7 +215,6 @@ impl EventLoop {
             prompt: options.prompt,
             save_every: Duration::from_millis(if options.stores() { options.save_every_ms } else { 0 }),
             log_over_link: false,
-            is_model: false,
         };
         let mut driver = Driver::new(policy, clock.now());
         if let Some(short) = short {
@@ -563,14 +562,12 @@ impl EventLoop {
                 Task::Invoke(pending) => self.invoke(pending)?,
                 Task::Reconnected => self.component.instance.reconnected()?,
                 Task::DoubtLog => {
-                    if let Some(effects) = self.component.instance.doubt_log()? {
-                        self.component.take(effects);
-                    }
+                    let effects = self.component.instance.doubt_log()?;
+                    self.component.take(effects);
                 }
                 Task::SendBurst => {
-                    if let Some(effects) = self.component.instance.send_burst()? {
-                        self.component.take(effects);
-                    }
+                    let effects = self.component.instance.send_burst()?;
+                    self.component.take(effects);
                 }
                 Task::CountUnsent => {
                     let status = self.component.status()?;
@@ -640,9 +637,8 @@ impl EventLoop {
         if !self.recycler.is_worthwhile(&mut self.component)? {
             return Ok(());
         }
-        if let Some(effects) = self.component.instance.send_burst()? {
-            self.component.take(effects);
-        }
+        let effects = self.component.instance.send_burst()?;
+        self.component.take(effects);
         let until = Instant::now() + recycling::SETTLE_MAX;
         while self.component.driver.unsettled() > 0 {
             match timeout_at(until, self.component.connection.next()).await {

@@ -49,36 +49,35 @@ mod bucket_broker;
 mod bucket_counts;
 #[cfg(feature = "compiler")]
 pub mod bundled;
-pub mod bus;
+mod bus;
 #[cfg(feature = "compiler")]
 mod cache;
-pub mod calls;
-pub mod checkpoint;
-mod compat;
+mod calls;
+mod checkpoint;
 pub mod contract;
 mod drive;
 mod guest;
 mod imports;
-pub mod instance;
+mod instance;
 #[cfg(feature = "http-client")]
 pub mod jwks;
 mod keys;
-pub mod limits;
-pub mod lost;
-pub mod options;
-pub mod replica;
-pub mod report;
-pub mod runtime;
-pub mod runtime_error;
+mod limits;
+mod lost;
+mod options;
+mod replica;
+mod report;
+mod runtime;
+mod runtime_error;
 mod settings;
 mod stopwatch;
 #[cfg(feature = "compiler")]
-pub mod target;
+mod target;
 #[cfg(feature = "http-client")]
 pub mod webhook;
 pub mod world;
 
-pub use access::{Gate, Keys, Pass};
+pub use access::{Gate, Keys};
 pub use amqp::{AmqpBroker, AmqpConfig};
 pub use archive::Objects;
 pub use artefact::Artefact;
@@ -86,14 +85,11 @@ pub use broker::{Attachment, Broker, BrokerError, Delivery, Link, LinkEvent, Log
 pub use bucket_broker::BucketBroker;
 pub use bucket_counts::BucketCounts;
 pub use bus::{Bus, BusConfig, BusLink, BusStats, Faults};
-pub use calls::{Call, CallReply, Calls};
+pub use calls::Calls;
 pub use checkpoint::{
     CheckpointError, CheckpointStore, Damage, DirectoryLock, DirectoryStore, Loaded, MemoryStore, first_name,
 };
-#[allow(deprecated, reason = "these are the deprecated aliases")]
-pub use compat::{Chance, DirectoryVault, FolderLock, LEAVE_PATIENCE, MemoryVault, Vault, VaultError, usual_config};
 pub use dayfly_amqp::Secret;
-pub use dayfly_common::short::ShortSettings;
 pub use drive::{Latency, Received, Sent, Traffic, Volume, Watched, error_response};
 pub use instance::{Instance, default_config};
 pub use limits::{KeyLimits, Limits};

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::{Call, CallReply, Calls};
+use crate::Calls;
+use crate::contract::{Call, CallReply};
 use dayfly_common::aws::{Credentials, sign_for_lambda};
 use dayfly_common::http::outbound;
 use ureq::Agent;

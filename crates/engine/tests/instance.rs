@@ -7,8 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use dayfly_common::settings::{JwksSource, ProviderSettings};
-use dayfly_engine::access::{Gate, JwksLoader};
 use dayfly_engine::contract::{Config, Frame, Part, Receipt, Request, Verdict};
 use dayfly_engine::{
     CallError, Cause, Instance, Limits, Lost, Runtime, RuntimeError, SystemWorld, Target, VirtualClock, VirtualWorld,
@@ -40,38 +38,6 @@ fn lost<T: std::fmt::Debug>(instance: &mut Instance, outcome: Result<T, Lost>, c
 }
 
 #[test]
-fn old_component_rejects_neighbours_and_keeps_working() {
-    // The misbehaving test guest lacks the overlay interface, like a component built before that
-    // interface was added.
-    let mut instance = hostile();
-    let neighbours = ["b".to_owned()];
-    let error = instance.set_neighbours(&neighbours, 1_000).expect_err("it has no such function");
-    assert!(
-        matches!(&error, CallError::Refused(reason) if reason.contains("does not support overlay neighbours")),
-        "{error}"
-    );
-    assert_eq!(instance.elements(b"frame"), Ok(None));
-    assert!(instance.receive(&[b"frame"]).is_ok());
-}
-
-#[test]
-fn old_component_cannot_run_with_an_identity_provider() {
-    let limits = Limits { instances: 1, ..Limits::default() };
-    let runtime = Runtime::new(&guest::hostile_component(), limits).expect("it compiles");
-    let settings = ProviderSettings {
-        jwks: JwksSource::File("jwks.json".into()),
-        issuer: "issuer".into(),
-        audiences: vec!["app".into()],
-        rules: vec!["users/{sub}/".into()],
-        claim: None,
-        refresh_ms: 1_000,
-    };
-    let loader = JwksLoader { fetch: |_| Ok(r#"{"keys":[]}"#.into()), report: |reason| panic!("{reason}") };
-    let error = Gate::with_provider(&runtime, Some(settings), loader).expect_err("it cannot check tokens");
-    assert!(error.contains("use a newer one"), "{error}");
-}
-
-#[test]
 fn write_batch_is_sent_on_host_request() {
     let limits = Limits { instances: 1, ..Limits::default() };
     let runtime = Runtime::new(&guest::replica_component(), limits).expect("it compiles");
@@ -97,10 +63,9 @@ fn write_batch_is_sent_on_host_request() {
     let (second, frames) = write();
     assert_eq!(frames, []);
     assert_eq!(write(), (second, Vec::new()), "it shares the frame");
-    let mut send = || instance.send_burst().expect("the replica is running").expect("it has the function").frames;
+    let mut send = || instance.send_burst().expect("the replica is running").frames;
     assert_eq!(ids(&send()), [second]);
     assert_eq!(send(), []);
-    assert_eq!(hostile().send_burst(), Ok(None), "older components have no such function");
 }
 
 #[test]

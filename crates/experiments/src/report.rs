@@ -24,10 +24,8 @@ const SCHEMA: u32 = 1;
 /// A disclaimer included in every report, so that results are not mistaken for cloud measurements.
 const DISCLAIMER: &str = "Each replica was a real instance of the component. The broker, network, platform, clients and time were simulated.";
 
-/// The results of one run. Fields that are missing in reports from older versions get default
-/// values.
+/// The results of one run.
 #[derive(Clone, Default, Deserialize, Serialize)]
-#[serde(default)]
 pub struct ExperimentReport {
     pub schema: u32,
     pub nature: String,

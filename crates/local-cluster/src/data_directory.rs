@@ -57,8 +57,8 @@ impl ClusterDataDirectory {
         lock.try_writing()?;
         let data_directory = Self { lock, adoption: Mutex::default() };
         for path in replicas_in(data_directory.lock.path())? {
-            // `dayfly node` and older versions lock only a replica's subdirectory, so check each
-            // one. If a subdirectory is locked, call `take` to wait for its owner.
+            // `dayfly node` locks only a replica's subdirectory, so check each one. If a
+            // subdirectory is locked, call `take` to wait for its owner.
             if let Ok(None) = DirectoryLock::try_take(&path) {
                 DirectoryLock::take(path)?;
             }
@@ -155,8 +155,8 @@ fn original_owner(path: &Path) -> Option<String> {
     let owner = without_number(name);
     let is_first = match first_name(path) {
         Some(first) => without_number(&first) == owner,
-        // Older versions did not record the directory's original name, so guess from the current
-        // one: a replica name ends in a number, whereas a user's name for a copy rarely does.
+        // The lock file cannot be read, or is from a release that recorded no name. Guess from the
+        // current name: a replica's ends in a number, whereas a user's name for a copy rarely does.
         None => owner.rsplit_once('-').is_some_and(|(_, last)| {
             last.ends_with(|last: char| last.is_ascii_digit()) && last.bytes().all(|byte| byte.is_ascii_alphanumeric())
         }),
@@ -413,7 +413,7 @@ mod tests {
         assert!(error.contains(&*directory.to_string_lossy()), "{error}");
         fs::remove_file(&directory).expect("it can be removed");
 
-        // Simulate an older version, which locks only the subdirectories.
+        // `dayfly node` locks only a subdirectory.
         let used = DirectoryStore::open(directory.join("a-1")).expect("it can be made");
         let error = ClusterDataDirectory::open(&*directory).expect_err("it stays in use").to_string();
         assert!(error.contains(&format!("a-1 is in use by process {}", std::process::id())), "{error}");

@@ -213,7 +213,8 @@ impl HostRuntime {
             self.open_stream(id, response);
         } else if open.waits.awaits_better(response.status, &response.headers, &response.body) {
             // Without a broker, the bootstrap cannot finish.
-            let wait_ms = if self.driver.is_unreachable(now()) { 0 } else { self.settings.values.bootstrap_wait_ms() };
+            let wait_ms =
+                if self.driver.is_unreachable(now()) { 0 } else { self.settings.values.number(&table::FILL_MS) };
             let until = open.arrived + open.waits.limit(Duration::from_millis(wait_ms));
             self.hold_long_poll(id, response, until);
         } else if let Some(frame) = after.filter(|_| open.confirmation.broker != BrokerWait::Never) {

@@ -11,7 +11,7 @@ use crate::runtime::HostRuntime;
 use crate::state::lifecycle::RuntimePhase;
 
 const SAVE_PATH: &str = "/v1/save";
-/// The older route for wake requests.
+/// An alias of the route for wake requests.
 pub const LINGER_PATH: &str = "/v1/linger";
 pub const PATHS: &str = "/v1/…, /healthz and /readyz";
 

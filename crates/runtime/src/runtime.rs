@@ -211,7 +211,7 @@ impl HostRuntime {
 
     /// Makes requests wait for the bootstrap, until `fill-ms` after `since`.
     pub(crate) fn await_bootstrap(&mut self, since: Duration) {
-        let wait = Duration::from_millis(self.settings.values.bootstrap_wait_ms());
+        let wait = Duration::from_millis(self.settings.values.number(&table::FILL_MS));
         self.requests.bootstrap_deadline = Some(since + wait);
     }
 

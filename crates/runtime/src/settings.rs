@@ -76,7 +76,7 @@ impl RuntimeSettings {
         let shared = ReplicaSettings::new(&values)?;
         let is_bucket_only = shared.bucket_only.is_some();
         let confirm = match shared.durability.confirm.as_str() {
-            "stored" | "both" | "store" if is_bucket_only => "broker",
+            "stored" | "store" if is_bucket_only => "broker",
             confirm => confirm,
         };
         let confirm_rules = ConfirmRules {
@@ -144,7 +144,6 @@ impl RuntimeSettings {
             prompt: !self.values.is_given(&table::BURST_MS),
             save_every: if self.confirm_rules.can_store { seconds(&table::SAVE_SECONDS, 10.0) } else { Duration::ZERO },
             log_over_link: true,
-            is_model: false,
         }
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dayfly_common::http::wait::HELD_WRITES_MAX;
 use dayfly_common::settings::SettingValues;
-use dayfly_common::settings::table::{BUFFER_MIB, CONNECTIONS, WATCHES};
+use dayfly_common::settings::table::{BUFFER_MIB, CONNECTIONS, FILL_MS, WATCHES};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -61,7 +61,7 @@ impl ConnectionLimits {
             served: values.number(&CONNECTIONS) as usize,
             waiting: values.number(&WATCHES) as usize,
             buffer_bytes: (values.number(&BUFFER_MIB) << 20) as usize,
-            bootstrap_wait: Duration::from_millis(values.bootstrap_wait_ms()),
+            bootstrap_wait: Duration::from_millis(values.number(&FILL_MS)),
         }
     }
 }

@@ -68,7 +68,12 @@ pub enum Linger {
 
 impl LambdaSettings {
     pub fn read(get: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
-        let values = values(get)?;
+        let values = values(&get)?;
+        // Without a log or a bucket, the data lasts only while a replica is awake. Ignoring the
+        // variable could shorten that time.
+        if !values.is_given(&table::LINGER) && get("LINGER").is_some_and(|value| !value.is_empty()) {
+            return Err("LINGER is not a setting: rename it to DAYFLY_LINGER".to_owned());
+        }
         dayfly_common::http::outbound::trust_ca_file(&values);
         let settings = ReplicaSettings::new(&values)?;
         let config = Config {
@@ -111,7 +116,7 @@ impl LambdaSettings {
             hold_folding: settings.hold_folding,
             trigger_hosts: values.list_given(&table::TRIGGER_HOSTS).map(|hosts| hosts.join(",")),
             adaptive_batching: !values.is_given(&table::BURST_MS),
-            bootstrap_wait: Duration::from_millis(values.bootstrap_wait_ms()),
+            bootstrap_wait: Duration::from_millis(values.number(&table::FILL_MS)),
             linger: linger(&values)?,
             short: ShortSettings::new(&values)?,
             metrics_namespace: values.text_given(&table::METRICS_NAMESPACE).map(str::to_owned),
@@ -148,11 +153,7 @@ pub fn values(get: impl Fn(&str) -> Option<String>) -> Result<SettingValues, Set
     let lookup =
         |name: &str| Some((get(name).filter(|value| !value.is_empty())?, SettingOrigin::Variable(name.to_owned())));
     SettingValues::read(LAMBDA, |name| {
-        lookup(&environment_variable(name)).or_else(|| match name {
-            "region" => lookup("AWS_REGION"),
-            "linger" => lookup("LINGER"),
-            _ => None,
-        })
+        lookup(&environment_variable(name)).or_else(|| lookup("AWS_REGION").filter(|_| name == table::REGION.key))
     })
 }
 
@@ -214,10 +215,10 @@ mod tests {
             ("DAYFLY_REGION", "mine"),
             ("AWS_REGION", "eu-north-1"),
             ("DAYFLY_STORE_MIB", "128"),
-            ("DAYFLY_LOG", "true"),
+            ("DAYFLY_BROKER_LOG", "true"),
             ("DAYFLY_RETENTION", "60"),
             ("DAYFLY_CONFIRM", "local"),
-            ("LINGER", "30"),
+            ("DAYFLY_LINGER", "30"),
         ]);
         let environment = environment.expect("valid settings");
         assert_eq!((environment.config.region.as_str(), environment.config.retention_ms), ("mine", 60_000));
@@ -237,9 +238,10 @@ mod tests {
         for (name, value, bound) in [
             ("DAYFLY_STORE_MIB", "4000", "a number from 1 to 1024"),
             ("DAYFLY_CLUSTER", "No", "1 to 64 characters"),
-            ("DAYFLY_LOG", "maybe", "true or false"),
+            ("DAYFLY_BROKER_LOG", "maybe", "true or false"),
             ("DAYFLY_LINGER", "quiet:NaN", "quiet:SECONDS"),
-            ("LINGER", "901", "0 to 900"),
+            ("DAYFLY_LINGER", "901", "0 to 900"),
+            ("LINGER", "30", "rename it to DAYFLY_LINGER"),
             ("DAYFLY_CONFIRM", "never", "broker, local"),
             ("DAYFLY_CONFIRM", "stored", "only with DAYFLY_DATA"),
             ("DAYFLY_DATA", "/tmp/state", "s3://BUCKET/PREFIX"),

@@ -55,7 +55,7 @@ impl LayerFiles {
 
     /// Reads the settings, with the layer's defaults.
     pub fn settings(&self) -> Result<LambdaSettings, String> {
-        // The variable LINGER is ignored, because it may belong to the user's function.
+        // With this default, a variable LINGER of the user's function is not rejected.
         let default = |name: &str| (name == "DAYFLY_LINGER").then(|| "confirmed".to_owned());
         let mut settings = LambdaSettings::read(|name| variable(name).or_else(|| default(name)))?;
         settings.config.host = HOST.to_owned();

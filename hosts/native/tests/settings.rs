@@ -56,7 +56,7 @@ fn flags_override_environment_file_and_defaults() {
     assert_eq!(value_and_origin(&output, "store-mib"), (32.into(), "flag --store-mib".to_owned()));
     assert_eq!(value_and_origin(&output, "zone"), ("variable".into(), "environment DAYFLY_ZONE".to_owned()));
     assert_eq!(value_and_origin(&output, "region"), ("file".into(), "dayfly.toml line 2".to_owned()));
-    assert_eq!(value_and_origin(&output, "log"), (true.into(), "dayfly.toml line 5".to_owned()));
+    assert_eq!(value_and_origin(&output, "broker-log"), (true.into(), "dayfly.toml line 5".to_owned()));
     assert_eq!(value_and_origin(&output, "frame-kib"), (64.into(), "default".to_owned()));
     assert_eq!(
         value_and_origin(&output, "name"),
@@ -117,10 +117,10 @@ fn precedence_also_holds_between_aliases() {
     let directory = SettingsDirectory::new("aliases");
     directory.write("dayfly.toml", "request-backlog = 1\nfreeze-on-exit = true\nlog = false");
     let variables = [("DAYFLY_REQUEST_BACKLOG", "2"), ("DAYFLY_BROKER_LOG", "true"), ("DAYFLY_CLUTSER", "c")];
-    let output = run(directory.0.path(), &variables, &["config", "--json", "--queue", "3"]);
-    assert_eq!(value_and_origin(&output, "queue").0, 3);
-    assert_eq!(value_and_origin(&output, "keep").0, true);
-    assert_eq!(value_and_origin(&output, "log"), (true.into(), "environment DAYFLY_BROKER_LOG".to_owned()));
+    let output = run(directory.0.path(), &variables, &["config", "--json", "--request-backlog", "3"]);
+    assert_eq!(value_and_origin(&output, "request-backlog").0, 3);
+    assert_eq!(value_and_origin(&output, "freeze-on-exit").0, true);
+    assert_eq!(value_and_origin(&output, "broker-log"), (true.into(), "environment DAYFLY_BROKER_LOG".to_owned()));
     assert!(text(&output.stderr).contains("DAYFLY_CLUTSER; did you mean DAYFLY_CLUSTER?"), "{output:?}");
 
     directory.write("dayfly.toml", "broker-log = true\nlog = false");

@@ -44,11 +44,7 @@ impl SpinSettings {
     pub fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
         let values = SettingValues::read(SPIN, |name| {
             let name = spin_variable(name);
-            let mut value = variable(&name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())?;
-            // Earlier releases treated the URL scheme as case-insensitive, so keep accepting that.
-            if let Some(end) = value.find("://").filter(|_| name == table::BROKER.key) {
-                value[..end].make_ascii_lowercase();
-            }
+            let value = variable(&name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())?;
             Some((value, SettingOrigin::Variable(name)))
         })?;
         values.required_text(&table::BROKER)?;
@@ -114,7 +110,7 @@ mod tests {
             (shared.frame_bytes, shared.retention_ms, shared.durability.log_bytes),
             (65_536, 7_200_000, 512 << 20)
         );
-        let given = [("broker", " AMQP://h "), ("confirm", "store"), ("repair_kib", "16384"), ("zone", "")];
+        let given = [("broker", " amqp://h "), ("confirm", "store"), ("repair_kib", "16384"), ("zone", "")];
         let RuntimeSettings { values, shared, confirm_rules, .. } = read(&given).expect("settings").runtime;
         assert_eq!((values.text(&table::BROKER), shared.repair_bytes), ("amqp://h", 16 << 20));
         assert_eq!(confirm_rules.default, Confirmation::new(false, true));
@@ -130,7 +126,7 @@ mod tests {
             (&[("broker", "amqp://h"), ("frame_kib", "3")], "frame_kib must be a number from 4 to 1024"),
             (&[("broker", "amqp://h"), ("retention", "-1")], "retention must be a number from 1"),
             (&[("broker", "amqp://h"), ("dns_address", "dns.test:53")], "dns_address must be IP:PORT"),
-            (&[("broker", "amqp://h"), ("log_mib", "many")], "log_mib must be a number"),
+            (&[("broker", "amqp://h"), ("broker_log_mib", "many")], "broker_log_mib must be a number"),
         ];
         for (given, part) in cases {
             let error = read(given).err().expect(part);

@@ -14,7 +14,7 @@ pub struct WarmCase {
 
 /// The values of the `confirm` setting to measure, which decides when a write is acknowledged.
 pub const CONFIRMS: [WarmCase; 3] = [
-    WarmCase { name: "spin/warm/both", value: "both" },
+    WarmCase { name: "spin/warm/stored", value: "stored" },
     WarmCase { name: "spin/warm/store", value: "store" },
     WarmCase { name: "spin/warm/broker", value: "broker" },
 ];

@@ -295,7 +295,7 @@ fn short_invocation_saves_its_write_before_the_freeze() -> Result<()> {
 #[ignore = "needs RabbitMQ, Garage and the packaged hosts: cargo xtask test --ci"]
 fn cold_start_sends_a_node_what_only_the_bucket_has() -> Result<()> {
     let garage = &Garage::start()?;
-    let settings = [("DAYFLY_DATA", DATA), ("DAYFLY_CONFIRM", "stored"), ("DAYFLY_FILL_SECONDS", "30")];
+    let settings = [("DAYFLY_DATA", DATA), ("DAYFLY_CONFIRM", "stored"), ("DAYFLY_FILL_MS", "30000")];
     for invoke in [invoke_new_function, invoke_new_layer] {
         let cluster = fresh_cluster("bucket");
         let first = function(garage, &cluster, &settings[1..])?;

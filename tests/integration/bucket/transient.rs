@@ -146,8 +146,12 @@ fn a_shutdown_retries() -> Result<()> {
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn node_with_keep_retries_final_save_past_freeze_timeout() -> Result<()> {
     let (store, cluster) = (FlakyStore::start()?, fresh_cluster("bucket"));
-    let node =
-        NodeProcess::start_in_process_group(store.program()?, &cluster, "a", &["--keep", "--save-seconds", "0"])?;
+    let node = NodeProcess::start_in_process_group(
+        store.program()?,
+        &cluster,
+        "a",
+        &["--freeze-on-exit", "--save-seconds", "0"],
+    )?;
     node.await_ready()?;
     increment_times(node.url(), 5)?;
     store.proxy.inject("PUT", [S3Fault::Hang, SLOW_DOWN, S3Fault::Hang]);

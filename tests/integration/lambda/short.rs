@@ -125,7 +125,7 @@ fn read_fails_rather_than_exceed_the_bound() -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn broker_log_outlives_every_environment() -> Result<()> {
     let cluster = fresh_cluster("short");
-    let variables = [("DAYFLY_FILL_SECONDS", "30")];
+    let variables = [("DAYFLY_FILL_MS", "30000")];
     for (kind, count) in [Layer, Npm, Layer].into_iter().zip(1..) {
         let function = SimulatedFunction::start_code(&kind.code()?, &cluster, &variables)?;
         assert_eq!(call(&function, json!({"op": "write"}))?, json!({"value": count}), "{kind:?}");
@@ -188,7 +188,7 @@ fn next_invocation_sends_a_later_node_the_only_copy() -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn cold_start_sends_a_node_what_only_the_directory_has() -> Result<()> {
     let (cluster, data) = (fresh_cluster("short"), ScratchPath::new("short"));
-    let variables = [("DAYFLY_DATA", data.to_str().context("a path")?), ("DAYFLY_FILL_SECONDS", "30")];
+    let variables = [("DAYFLY_DATA", data.to_str().context("a path")?), ("DAYFLY_FILL_MS", "30000")];
     let first = SimulatedFunction::start_code(&Npm.code()?, &cluster, &variables)?;
     call(&first, json!({"op": "write"}))?;
     first.kill()?;

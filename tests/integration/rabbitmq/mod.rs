@@ -296,7 +296,7 @@ fn killing_the_combiner_loses_no_writes() {
 fn broker_log_restores_state_after_all_nodes_die() {
     run(|| {
         let cluster = fresh_cluster("log");
-        let nodes = start(&cluster, 3, &["--log-mib", "16"])?;
+        let nodes = start(&cluster, 3, &["--broker-log-mib", "16"])?;
         write(&nodes[0], "/v1/data/gcounter/early", r#"{"increment":7}"#)?;
         for number in 0..500 {
             write(&nodes[number % 3], "/v1/data/orset/set", &format!("{{\"add\":[\"{number}\"]}}"))?;
@@ -311,7 +311,7 @@ fn broker_log_restores_state_after_all_nodes_die() {
         let written: u64 = nodes.iter().map(|node| Ok(node.status()?.log.written)).sum::<Result<u64>>()?;
         ensure!(written > 0, "no snapshot was written");
         nodes.into_iter().try_for_each(NodeProcess::kill)?;
-        let back = NodeProcess::start(&cluster, "back", &["--log-mib", "16"])?;
+        let back = NodeProcess::start(&cluster, "back", &["--broker-log-mib", "16"])?;
         back.await_ready()?;
         ensure!(read(&back, "/v1/data/gcounter/early")? == 7);
         ensure!(read(&back, "/v1/data/orset/set")?.as_array().context("no set")?.len() == 468);

@@ -55,10 +55,15 @@ fn await_value(url: &str, value: u64) -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn all_hosts_form_a_sealed_cluster_whose_log_shows_no_data() -> Result<()> {
     let (cluster, state) = (fresh_cluster("sealed"), SpinStateDirectory::new()?);
-    let node = node(&cluster, "a", OLD, &["--log-mib", "16"])?;
-    let function = SimulatedFunction::start(&cluster, &[("DAYFLY_CLUSTER_KEYS", OLD), ("DAYFLY_LOG_MIB", "16")])?;
-    let application =
-        SpinApplication::start(SpinRuntime::Emulator, &cluster, &state, &[("cluster_keys", OLD), ("log_mib", "16")])?;
+    let node = node(&cluster, "a", OLD, &["--broker-log-mib", "16"])?;
+    let function =
+        SimulatedFunction::start(&cluster, &[("DAYFLY_CLUSTER_KEYS", OLD), ("DAYFLY_BROKER_LOG_MIB", "16")])?;
+    let application = SpinApplication::start(
+        SpinRuntime::Emulator,
+        &cluster,
+        &state,
+        &[("cluster_keys", OLD), ("broker_log_mib", "16")],
+    )?;
     let path = format!("/v1/data/gcounter/{NAME}");
     ensure!(function.post(&path, &json!({"increment": 1}))?.status == 200);
     for url in [node.url(), application.url()] {
@@ -74,7 +79,7 @@ fn all_hosts_form_a_sealed_cluster_whose_log_shows_no_data() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn keys_are_introduced_and_rotated_without_downtime() -> Result<()> {
-    let (cluster, logged) = (fresh_cluster("rotation"), ["--log-mib", "16"]);
+    let (cluster, logged) = (fresh_cluster("rotation"), ["--broker-log-mib", "16"]);
     let (mut running, mut writes) = (node(&cluster, "first", "none", &logged)?, 0);
     for [from, to] in [["none", OLD], [OLD, NEW]] {
         for keys in [format!("{from},{to}"), format!("{to},{from}"), to.to_owned()] {
@@ -97,7 +102,8 @@ fn keys_are_introduced_and_rotated_without_downtime() -> Result<()> {
         contains_key_name(&log_of(&cluster)?),
         "data written without a key should remain until the broker drops it"
     );
-    let node_command = format!("node --listen 127.0.0.1:0 --broker {} --cluster {cluster} --log-mib 16", broker_url()?);
+    let node_command =
+        format!("node --listen 127.0.0.1:0 --broker {} --cluster {cluster} --broker-log-mib 16", broker_url()?);
     let stderr = stderr_of_failure(&format!("{node_command} --cluster-keys {NEW}x"))?;
     ensure!(stderr.contains("the broker log is encrypted with a key"), "{stderr}");
     let last = node(&cluster, "last", NEW, &logged)?;

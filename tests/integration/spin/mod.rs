@@ -295,12 +295,8 @@ fn linger_request_keeps_an_instance_alive() -> Result<()> {
     for (path, status) in [("/v1/linger", 400), ("/v1/linger?seconds=0", 400), ("/v1/linger?seconds=x", 400)] {
         ensure!(application.get(path)?.status == status, "{path}");
     }
-    let wake = |accept: &str| {
-        application.client()?.send("POST", "/v1/wake", &[("accept".into(), accept.into())], br#"{"seconds":1}"#)
-    };
-    let lines = String::from_utf8(wake("application/x-ndjson")?.body)?;
+    let lines = String::from_utf8(application.post("/v1/wake", &json!({"seconds": 1}))?.body)?;
     ensure!(lines.matches("awake_until").count() >= 2, "{lines}");
-    ensure!(wake("*/*")?.status == 404, "released keepers rely on this to try /v1/linger");
     ensure!(application.post("/v1/linger?seconds=1", &json!({}))?.status == 405);
     application.kill()
 }
@@ -324,7 +320,7 @@ fn broker_outage_affects_writes_by_confirm_mode() -> Result<()> {
             &[],
         )
     };
-    let (by_both, by_store) = (with_confirm(&states[0], "both")?, with_confirm(&states[1], "store")?);
+    let (by_both, by_store) = (with_confirm(&states[0], "stored")?, with_confirm(&states[1], "store")?);
     add(&by_both, "before")?.value()?;
     settle(&[&by_both, &by_store], &[&node])?;
 
@@ -403,9 +399,9 @@ fn invalid_setting_error_names_the_variable() -> Result<()> {
         (vec![("broker", wrong_vhost.as_str())], vec!["broker", "vhost"]),
         (vec![("broker_address", "127.0.0.1:1")], vec!["broker_address", "allowed_outbound_hosts"]),
         (vec![("dns_address", "dns.test:53")], vec!["dns_address", "IP:PORT"]),
-        (vec![("confirm", "never")], vec!["confirm", "broker, local, stored, both, store"]),
+        (vec![("confirm", "never")], vec!["confirm", "broker, local, stored, store"]),
         (vec![("frame_kib", "3")], vec!["frame_kib", "from 4 to 1024"]),
-        (vec![("log_mib", "many")], vec!["log_mib", "a number"]),
+        (vec![("broker_log_mib", "many")], vec!["broker_log_mib", "a number"]),
     ];
     for (wrong, parts) in cases {
         let state = SpinStateDirectory::new()?;
@@ -435,11 +431,11 @@ fn log_enabled_later_receives_the_stored_state() -> Result<()> {
     let application = start(&cluster, &state, &[("broker_log", "false")])?;
     add(&application, "x")?.value()?;
     application.kill()?;
-    let application = start(&cluster, &state, &[("log_mib", "16")])?;
+    let application = start(&cluster, &state, &[("broker_log_mib", "16")])?;
     application.begin_linger(60)?;
     await_that("the log has a snapshot", || application.status().map(|it| it.log.written > 0 && !it.log.checking))?;
     application.kill()?;
-    let node = NodeProcess::start(&cluster, "late", &["--log-mib", "16", "--store-mib", "2"])?;
+    let node = NodeProcess::start(&cluster, "late", &["--broker-log-mib", "16", "--store-mib", "2"])?;
     node.await_ready()?;
     ensure!(node.client()?.get("/v1/data/orset/k")?.value()? == json!(["x"]));
     node.leave()

@@ -78,7 +78,7 @@ struct ExpectedKey {
 pub struct LogHeader {
     /// The name of the cluster that wrote the log.
     pub cluster: String,
-    /// The value of the `log-mib` setting.
+    /// The value of the `broker-log-mib` setting.
     pub log_mib: u32,
     /// The AMQP arguments that the stream was declared with.
     pub arguments: BTreeMap<String, Value>,

@@ -191,7 +191,7 @@ fn log(fixture: &Fixture) -> Result<()> {
     // An earlier, failed run may have left a broker log behind.
     stream::remove(&cluster)?;
     let start = |name: &str| -> Result<NodeProcess> {
-        let arguments = fixture.with_key(&["--log-mib", &log_mib, "--retention", RETENTION]);
+        let arguments = fixture.with_key(&["--broker-log-mib", &log_mib, "--retention", RETENTION]);
         let node = NodeProcess::start_at(&proxy.url, &cluster, name, &arguments)?;
         node.await_ready().map(|()| node)
     };

@@ -186,7 +186,8 @@ pub fn directory_by_node(fixture: &Fixture, moment: OpenTime) -> Result<()> {
 pub fn log(fixture: &Fixture, moment: OpenTime) -> Result<()> {
     let (log, messages) = fixture.log()?;
     stream::restore(&log, &messages)?;
-    let node = NodeProcess::start(&log.cluster, "late", &fixture.with_key(&["--log-mib", &log.log_mib.to_string()]))?;
+    let node =
+        NodeProcess::start(&log.cluster, "late", &fixture.with_key(&["--broker-log-mib", &log.log_mib.to_string()]))?;
     node.await_ready()?;
     fixture.verify("log", node.url(), moment)?;
     node.leave()?;

@@ -193,7 +193,7 @@ impl Fleet {
             ("DAYFLY_COMBINE_ABOVE", combine_above.as_str()),
             ("DAYFLY_RETENTION", &retention),
             ("DAYFLY_STORE_MIB", STORE_MIB),
-            ("DAYFLY_LOG_MIB", LOG_MIB),
+            ("DAYFLY_BROKER_LOG_MIB", LOG_MIB),
             ("DAYFLY_TRIGGER_HOSTS", &trigger_hosts),
         ];
         let functions = [
@@ -307,7 +307,7 @@ impl Fleet {
         let number = started.fetch_add(1, Ordering::Relaxed);
         let name = format!("{prefix}{slot}-{number}");
         let retention = SoakSettings::RETENTION_S.to_string();
-        let limits = ["--retention", &retention, "--store-mib", STORE_MIB, "--log-mib", LOG_MIB];
+        let limits = ["--retention", &retention, "--store-mib", STORE_MIB, "--broker-log-mib", LOG_MIB];
         let of_run = ["--combine-above", &self.combine_above, "--trigger-hosts", &self.webhook.address()];
         let node = start(&name, &[&limits[..], &of_run].concat())?;
         let generation = self.generation();
@@ -374,7 +374,7 @@ impl Fleet {
             ("combine_above", &self.combine_above),
             ("retention", &retention),
             ("store_mib", STORE_MIB),
-            ("log_mib", LOG_MIB),
+            ("broker_log_mib", LOG_MIB),
             ("trigger_hosts", &self.webhook.address()),
             ("trigger_address", &self.webhook.address()),
         ];

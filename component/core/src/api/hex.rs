@@ -1,24 +1,18 @@
 //! Lowercase hexadecimal encoding, used for tokens and cursors because it needs no escaping in
 //! headers or query strings.
 
-/// Encodes each byte as two digits. Avoids `format!`, since this runs for the response to every
-/// write.
+/// Encodes each byte as two digits. `hex::encode` is slower, since it collects characters, and this
+/// runs for the response to every write.
 pub fn encode(bytes: &[u8]) -> String {
-    let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
-    let pairs: Vec<_> = bytes.iter().map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect();
-    String::from_utf8(pairs.into_flattened()).expect("digits are ASCII")
+    let mut digits = vec![0; 2 * bytes.len()];
+    hex::encode_to_slice(bytes, &mut digits).expect("there are two digits per byte");
+    String::from_utf8(digits).expect("digits are ASCII")
 }
 
 /// Decodes the output of [`encode`]. Uppercase digits are rejected, so that each value has exactly
 /// one encoding.
 pub fn decode(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        _ => None,
-    };
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect()
+    hex::decode(text).ok().filter(|_| !text.bytes().any(|byte| byte.is_ascii_uppercase()))
 }
 
 #[cfg(test)]

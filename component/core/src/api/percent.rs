@@ -16,32 +16,18 @@ pub fn decode(text: &str) -> Result<String, PercentDecodeError> {
     if !text.as_bytes().contains(&b'%') {
         return Ok(text.to_owned());
     }
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, tail)) = rest.split_first() {
-        rest = tail;
-        if *first != b'%' {
-            bytes.push(*first);
-            continue;
-        }
-        let (Some(high), Some(low)) = (rest.first().and_then(digit), rest.get(1).and_then(digit)) else {
-            return Err(PercentDecodeError::Escape);
-        };
-        bytes.push(high << 4 | low);
-        rest = &rest[2..];
+    // The library would pass a malformed escape through.
+    let is_escape = |rest: &str| rest.get(..2).is_some_and(|digits| digits.bytes().all(|it| it.is_ascii_hexdigit()));
+    if !text.split('%').skip(1).all(is_escape) {
+        return Err(PercentDecodeError::Escape);
     }
-    String::from_utf8(bytes).map_err(|_| PercentDecodeError::NotUtf8)
+    String::from_utf8(percent_encoding::percent_decode_str(text).collect()).map_err(|_| PercentDecodeError::NotUtf8)
 }
 
 /// Decodes a query parameter's name or value. `+` is a space, as in form encoding: browsers,
 /// Python, Go and Java all encode a space as `+` and a plus sign as `%2B`.
 pub fn decode_query(text: &str) -> Result<String, PercentDecodeError> {
     decode(&text.replace('+', " "))
-}
-
-fn digit(byte: &u8) -> Option<u8> {
-    // The cast is lossless, since a hexadecimal digit is less than 16.
-    char::from(*byte).to_digit(16).map(|digit| digit as u8)
 }
 
 #[cfg(test)]

@@ -417,7 +417,6 @@ mod tests {
             usage: crate::api::UsageView { limit: 64, ..Default::default() },
             unsettled: 9,
             redone: 10,
-            redo_refused: 11,
             repair: RepairView {
                 sessions: 12,
                 pending_ranges: 13,
@@ -471,7 +470,7 @@ mod tests {
                 "name": "n", "cluster": "c", "root": "00ff", "entries": 1, "writers": 2, "members": 3, "complete": true,
                 "incarnation": 4, "host": "h", "region": "r", "zone": "z", "component": "hash", "version": "0.1.0",
                 "awake_until": 5, "now": 6, "keys": 7, "store_bytes": 8, "full": false, "unsettled": 9,
-                "redone": 10, "redo_refused": 11,
+                "redone": 10,
                 "usage": {
                     "data": 0, "sequenced_keys": 0, "caller_keys": 0, "writers": 0, "views": 0, "limit": 64,
                     "caller_keys_limit": 0,

@@ -53,7 +53,6 @@ pub struct StatusView<'a> {
     pub usage: UsageView,
     pub unsettled: u64,
     pub redone: u64,
-    pub redo_refused: u64,
     pub repair: RepairView,
     /// Peers whose clock skew exceeds the `skew-ms` setting.
     pub clocks_off: Vec<ClockView<'a>>,

@@ -105,8 +105,6 @@ pub struct NodeCounters {
     pub shares: u64,
     pub combined: u64,
     pub redone: u64,
-    /// Only earlier versions raise this. It stays in the state that an instance hands over.
-    pub redo_rejected: u64,
     pub rescued: u64,
     pub inherited: u64,
     pub fired: u64,

@@ -184,7 +184,6 @@ impl NodeCounters {
             &mut self.shares,
             &mut self.combined,
             &mut self.redone,
-            &mut self.redo_rejected,
             &mut self.rescued,
             &mut self.inherited,
             &mut self.fired,

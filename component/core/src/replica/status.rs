@@ -45,7 +45,6 @@ impl Replica {
             },
             unsettled: self.node.outbox.unsettled_writes() as u64,
             redone: counts.redone,
-            redo_refused: counts.redo_rejected,
             repair: RepairView {
                 sessions: self.node.repair.session_count() as u64,
                 pending_ranges: self.node.repair.pending_ranges() as u64,

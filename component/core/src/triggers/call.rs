@@ -1,9 +1,6 @@
 //! The outgoing HTTP requests that triggers make, including redirect handling. The public types
 //! mirror `wit/calls.wit`.
 
-#[allow(deprecated, reason = "these are the deprecated aliases")]
-pub use crate::compat::{Call, Reply};
-
 use super::url::{TriggerHosts, Url};
 
 const REDIRECTS_MAX: u8 = 5;

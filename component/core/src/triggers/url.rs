@@ -6,8 +6,6 @@
 use std::fmt;
 use std::net::Ipv6Addr;
 
-#[allow(deprecated, reason = "these are the deprecated aliases")]
-pub use crate::compat::Hosts;
 use crate::error::quoted;
 
 const URL_MAX_BYTES: usize = 2_048;

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use http::uri::Authority;
+
 use crate::{has_bare_separator, masked};
 
 /// A parsed broker URL of the form `amqp://user:password@host:port/vhost`.
@@ -82,25 +84,18 @@ impl BrokerAddress {
                 (decode(user, "the user")?, decode(password, "the password")?)
             }
         };
-        let (host, port) = match host_port.strip_prefix('[') {
-            Some(literal) => {
-                let (host, port) =
-                    literal.split_once(']').ok_or_else(|| invalid("the IPv6 address has no closing bracket"))?;
-                let after = "only a port may follow the IPv6 address";
-                let port = match port {
-                    "" => None,
-                    port => Some(port.strip_prefix(':').ok_or_else(|| invalid(after))?),
-                };
-                (host, port)
-            }
-            None => host_port.split_once(':').map_or((host_port, None), |(host, port)| (host, Some(port))),
+        // Only the host is left to `http`, which rejects an empty one and many unescaped passwords.
+        let default_host = if host_port.is_empty() || host_port.starts_with(':') { "localhost" } else { "" };
+        let address: Authority = format!("{default_host}{host_port}")
+            .parse()
+            .map_err(|_| invalid("the host is not a name or an IP address"))?;
+        let port = match address.as_str().strip_prefix(address.host()) {
+            Some("") if is_tls => Some(5671),
+            Some("") => Some(5672),
+            rest => rest.and_then(|rest| rest.strip_prefix(':')?.parse().ok()),
         };
-        let port = match port {
-            None if is_tls => 5671,
-            None => 5672,
-            Some(port) => port.parse().map_err(|_| invalid("the port is not a number from 0 to 65535"))?,
-        };
-        let host = if host.is_empty() { "localhost" } else { host }.to_owned();
+        let port = port.ok_or_else(|| invalid("the port is not a number from 0 to 65535"))?;
+        let host = address.host().trim_matches(['[', ']']).to_owned();
         let vhost = if path.is_empty() { "/".to_owned() } else { decode(path, "the vhost")? };
         if vhost.len() > VHOST_BYTES_MAX {
             return Err(invalid("the vhost is longer than 255 bytes"));

@@ -8,8 +8,8 @@ use anyhow::Context;
 use clap::Args;
 use serde::Deserialize;
 
+use super::file;
 use super::late_triggers::EarlierTriggers;
-use super::{explain_old_server, file};
 use crate::client::arguments::RequestArgs;
 use crate::client::job::{JobClient, parsed};
 use crate::client::path;
@@ -96,7 +96,7 @@ pub fn run(args: &ExportArgs) -> anyhow::Result<()> {
 fn read_page(client: &mut JobClient, args: &ExportArgs, after: Option<String>) -> Result<ExportResponse, Failure> {
     let definitions = args.definitions.map(|wanted| wanted.to_string());
     let query = [("prefix", args.prefix.clone()), ("definitions", definitions), ("after", after)];
-    parsed(&client.read("GET", &path::with_query("/v1/export", &query), None).map_err(explain_old_server)?)
+    parsed(&client.read("GET", &path::with_query("/v1/export", &query), None)?)
 }
 
 fn copy_pages(

@@ -9,7 +9,6 @@ use clap::Args;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::explain_old_server;
 use super::file::{self, BackupLine};
 use crate::client::arguments::RequestArgs;
 use crate::client::http::ClusterClient;
@@ -78,15 +77,16 @@ pub struct ImportArgs {
 
 /// The response to one request, or the sum of a pass's responses so far.
 #[derive(Default, Deserialize)]
-#[serde(default)]
 struct ImportTotals {
     imported: u64,
     expired: u64,
     /// The position in the file.
     next: String,
     /// What a dry run would add to the store.
+    #[serde(default)]
     bytes: u64,
     /// The lines that a dry run has found, and that must be imported before all others.
+    #[serde(default)]
     first: Vec<String>,
 }
 
@@ -173,7 +173,7 @@ impl<'a> ImportPass<'a> {
             Err(Failure::Rejected(error)) if error.status == 413 && batch.len() > 1 => {
                 return batch.chunks(batch.len().div_ceil(2)).try_for_each(|half| self.send(half));
             }
-            outcome => parsed(&outcome.map_err(explain_old_server)?)?,
+            outcome => parsed(&outcome?)?,
         };
         self.totals.imported += added.imported;
         self.totals.expired += added.expired;

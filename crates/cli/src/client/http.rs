@@ -247,41 +247,10 @@ impl ClusterClient {
         Ok(Self { reads_fresh: args.fresh, ..Self::new(&args.cluster)? })
     }
 
+    /// Begins a request, with a form of `path` in which no proxy can alter the name of a key, view
+    /// or trigger.
     fn request(&self, path: &str) -> Builder {
-        Request::builder().uri(format!("{}{path}", self.base))
-    }
-
-    /// Calls `send_to` with a form of `path` in which no proxy can alter the name of a key, view or
-    /// trigger.
-    fn send_named(
-        &self,
-        path: &str,
-        send_to: impl Fn(&str) -> Result<Response<Body>, TransportError>,
-    ) -> Result<Response<Body>, TransportError> {
-        let Some(query_form) = query_name::query_form(path) else { return send_to(path) };
-        let mut response = send_to(&query_form)?;
-        if !matches!(response.status().as_u16(), 403 | 404) {
-            return Ok(response);
-        }
-        let mut body = response.body_mut().read_to_string().unwrap_or_default();
-        if query_name::is_unknown_route(&body) {
-            // The request itself was rejected, so a failed probe does not leave a write in doubt.
-            let not_sent = |reason: &dyn std::fmt::Display| TransportError::NotSent(reason.to_string());
-            let probe = send(&self.agent, &self.access, self.request(query_name::PROBE_PATH), None, self.timeout);
-            let mut probe = probe.map_err(|error| not_sent(&error))?;
-            if probe.status().is_server_error() {
-                return Err(not_sent(&probe.status()));
-            }
-            if query_name::is_path_intact(&probe.body_mut().read_to_string().map_err(|error| not_sent(&error))?) {
-                return send_to(path);
-            }
-            // Views and triggers can really need the admin right.
-            if response.status() == 404 || path.starts_with("/v1/data/") {
-                *response.status_mut() = ureq::http::StatusCode::BAD_REQUEST;
-                body = query_name::UNSAFE_PATH.to_owned();
-            }
-        }
-        Ok(response.map(|_| Body::builder().data(body)))
+        Request::builder().uri(format!("{}{}", self.base, query_name::query_form(path).as_deref().unwrap_or(path)))
     }
 
     pub fn execute(&self, request: ClusterRequest<'_>) -> Result<ClusterResponse, TransportError> {
@@ -300,15 +269,13 @@ impl ClusterClient {
             ("if-none-match", request.if_none_match),
             ("content-type", json),
         ];
-        let mut response = self.send_named(request.path, |path| {
-            let mut builder = self.request(path).method(request.method);
-            for (name, value) in headers {
-                if let Some(value) = value {
-                    builder = builder.header(name, value);
-                }
+        let mut builder = self.request(request.path).method(request.method);
+        for (name, value) in headers {
+            if let Some(value) = value {
+                builder = builder.header(name, value);
             }
-            send(&self.agent, &self.access, builder, request.body.map(str::as_bytes), self.timeout)
-        })?;
+        }
+        let mut response = send(&self.agent, &self.access, builder, request.body.map(str::as_bytes), self.timeout)?;
         let has = |name| response.headers().contains_key(name);
         if is_fresh && matches!(response.status().as_u16(), 200 | 404) && has("dayfly-replica") && !has("dayfly-fresh")
         {
@@ -338,7 +305,7 @@ impl ClusterClient {
 
     /// Opens a server-sent event stream for `path`, resuming after the event id `last`.
     pub fn follow(&self, path: &str, last: Option<&str>) -> Result<impl BufRead + use<>, Failure> {
-        let sent = self.send_named(path, |path| {
+        let open = || {
             let request = self.request(path).header("accept", "text/event-stream");
             let request = last.into_iter().fold(request, |request, last| request.header("last-event-id", last));
             let request = self.access.authorize(request, &[]).map_err(TransportError::NotSent)?.body(());
@@ -348,8 +315,8 @@ impl ClusterClient {
             let request = self.agent.configure_request(request).timeout_per_call(None);
             let request = request.timeout_recv_response(Some(self.timeout)).build();
             self.agent.run(request).map_err(|error| TransportError::of(&error, self.timeout))
-        });
-        let sent = sent.map_err(|error| error.failure(&self.base, false))?;
+        };
+        let sent = open().map_err(|error| error.failure(&self.base, false))?;
         let status = sent.status().as_u16();
         let mut body = sent.into_body();
         if status != 200 {

@@ -15,7 +15,7 @@ use super::{Failure, paging};
 #[command(group(ArgGroup::new("deadline")))]
 pub struct TtlArgs {
     /// TTL of the written data in seconds; `never` removes an earlier TTL
-    #[arg(long, visible_alias = "ttl", value_name = "SECONDS", value_parser = expires_in, group = "deadline")]
+    #[arg(long, value_name = "SECONDS", value_parser = expires_in, group = "deadline")]
     expires_in: Option<String>,
 
     /// Deadline of the written data, in milliseconds since 1970

@@ -23,7 +23,7 @@ fn store_percent(usage: &Value) -> Option<u64> {
 }
 
 /// Returns the lines of the summary. `not_ready` is the reason why the server's readiness check
-/// fails, if it does. An older server lacks some fields.
+/// fails, if it does.
 pub fn summary(status: &Value, not_ready: Option<&str>) -> Vec<String> {
     let problems: Vec<String> = not_ready.map(printable).into_iter().chain(problems(status)).collect();
     let verdict = if problems.is_empty() { "Healthy" } else { "Needs attention" };

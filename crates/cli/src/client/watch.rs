@@ -126,23 +126,21 @@ pub fn watch(args: &WatchArgs) -> anyhow::Result<()> {
 /// Watches `path` and prints its value on every change.
 pub fn follow(path: &str, args: &FollowArgs) -> anyhow::Result<()> {
     let mut left = args.count.unwrap_or(u64::MAX);
-    stream(&ClusterClient::new(&args.cluster)?, path, None, args.cluster.timeout, |body| {
+    stream(&ClusterClient::new(&args.cluster)?, path, args.cluster.timeout, |body| {
         print(body, args.json)?;
         left -= 1;
         Ok(left > 0)
     })
 }
 
-/// Passes each event after the id `last` to `receive`, until that returns false. Reconnects if the
-/// stream ends.
-pub(super) fn stream(
+/// Passes each event to `receive`, until that returns false. Reconnects if the stream ends.
+fn stream(
     server: &ClusterClient,
     path: &str,
-    mut last: Option<String>,
     timeout: Duration,
     mut receive: impl FnMut(&str) -> anyhow::Result<bool>,
 ) -> anyhow::Result<()> {
-    let mut outage = WatchOutage::new(timeout);
+    let (mut last, mut outage) = (None::<String>, WatchOutage::new(timeout));
     loop {
         let stream = match server.follow(path, last.as_deref()) {
             Ok(stream) => stream,

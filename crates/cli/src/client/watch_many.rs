@@ -94,13 +94,6 @@ fn poll(
         };
         let response = match server.execute_with_retries(request, false) {
             Ok(response) => response,
-            // The server lacks the route. Unknown routes need the admin right, hence the 403.
-            Err(Failure::Rejected(error)) if matches!(error.status, 403 | 404) => {
-                for (target, etag) in watches {
-                    spawn_stream(server.clone(), target, etag, timeout, updates.clone());
-                }
-                return Ok(());
-            }
             Err(failure) if cursor.is_some() => {
                 outage.pause(failure)?;
                 continue;
@@ -135,21 +128,4 @@ fn poll(
         thread::sleep(PACE.saturating_sub(began.elapsed()));
     }
     Ok(())
-}
-
-/// Watches one target with an event stream of its own.
-fn spawn_stream(
-    server: ClusterClient,
-    WatchTarget { label, path }: WatchTarget,
-    etag: Option<String>,
-    timeout: Duration,
-    updates: SyncSender<WatchUpdate>,
-) {
-    thread::spawn(move || {
-        let send = |body: &str| Ok(updates.send(WatchUpdate::Changed(label.clone(), body.to_owned())).is_ok());
-        if let Err(error) = watch::stream(&server, &path, etag, timeout, send) {
-            // The receiver is gone if the command has printed its last line.
-            let _ = updates.send(WatchUpdate::Failed(label, error));
-        }
-    });
 }

@@ -1,8 +1,6 @@
 //! Keeps replicas awake during a conformance run. This is a simplified `dayfly keep`: it wakes one
 //! replica per target, and repeats the request shortly before that replica would freeze.
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -37,11 +35,10 @@ pub fn keep_awake(targets: &[WakeTarget], access: Access) -> Result<(), Failure>
 }
 
 fn wake_repeatedly(caller: &WakeClient, target: &WakeTarget, results: &Sender<Result<(), Failure>>) {
-    let uses_linger = Arc::new(AtomicBool::new(false));
     loop {
         let begun = Instant::now();
         let mut failed = false;
-        caller.wake(target, &uses_linger, |outcome| {
+        caller.wake(target, |outcome| {
             let first = match outcome {
                 WakeEvent::Responded(_) => Ok(()),
                 WakeEvent::Failed(error) => {

@@ -75,7 +75,7 @@ pub struct ConformanceArgs {
     #[arg(long, value_name = "TARGET")]
     wake: Vec<WakeTarget>,
 
-    /// Run only scenarios whose current or former name contains this text
+    /// Run only scenarios whose name contains this text
     #[arg(long, value_name = "TEXT")]
     filter: Option<String>,
 
@@ -102,7 +102,7 @@ pub fn run(args: &ConformanceArgs) -> anyhow::Result<ExitCode> {
     let (_, base) = url::parse(&args.url).map_err(|why| Failure::Usage(format!("--url {shown}: {why}")))?;
     let mut chosen = scenarios()?;
     if let Some(filter) = &args.filter {
-        chosen.retain(|scenario| scenario.matches(filter));
+        chosen.retain(|scenario| scenario.name.contains(filter));
     }
     let no_match =
         || Failure::Usage("--filter: no scenario name matches; run without --filter to see all scenarios".to_owned());

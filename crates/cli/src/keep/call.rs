@@ -1,7 +1,5 @@
 //! Sends a wake request, dispatching to the Lambda Invoke API or to HTTP depending on the target.
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::response::WakeEvent;
@@ -34,10 +32,7 @@ impl WakeClient {
 
     /// Wakes a replica and passes each resulting event to `on_event`. For a streaming request,
     /// blocks until the stream ends.
-    ///
-    /// `uses_linger` remembers whether the target lacks `/v1/wake` and needs `/v1/linger`, a
-    /// streaming request that keeps the replica awake while it is open.
-    pub fn wake(&self, target: &WakeTarget, uses_linger: &Arc<AtomicBool>, mut on_event: impl FnMut(WakeEvent)) {
+    pub fn wake(&self, target: &WakeTarget, mut on_event: impl FnMut(WakeEvent)) {
         match target {
             WakeTarget::Lambda { function, region } => {
                 let endpoint = self.endpoint.as_deref();
@@ -49,7 +44,7 @@ impl WakeClient {
             }
             WakeTarget::Url(base) => {
                 let agent = self.agents.of(base);
-                if let Err(error) = url::wake(agent, base, &self.access, self.seconds, uses_linger, &mut on_event) {
+                if let Err(error) = url::wake(agent, base, &self.access, self.seconds, &mut on_event) {
                     on_event(WakeEvent::Failed(error));
                 }
             }

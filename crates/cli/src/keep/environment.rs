@@ -1,8 +1,6 @@
 //! The clock, network and input of the keeper's event loop. Tests replace them by a simulation.
 
 use std::io::{self, BufRead};
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -31,7 +29,7 @@ pub trait KeeperEnvironment {
     fn unix_ms(&self) -> u64;
 
     /// Starts a wake request, whose outcomes arrive as events with `id`. See [`WakeClient::wake`].
-    fn send_wake(&mut self, id: u64, target: &WakeTarget, uses_linger: &Arc<AtomicBool>) -> io::Result<()>;
+    fn send_wake(&mut self, id: u64, target: &WakeTarget) -> io::Result<()>;
 
     /// Waits for the next event. Returns `None` if there is none within `timeout`.
     fn next_event(&mut self, timeout: Duration) -> Option<KeeperEvent>;
@@ -69,11 +67,10 @@ impl KeeperEnvironment for ProcessEnvironment {
         system_now_ms()
     }
 
-    fn send_wake(&mut self, id: u64, target: &WakeTarget, uses_linger: &Arc<AtomicBool>) -> io::Result<()> {
-        let (client, sender) = (self.client.clone(), self.sender.clone());
-        let (target, uses_linger) = (target.clone(), Arc::clone(uses_linger));
+    fn send_wake(&mut self, id: u64, target: &WakeTarget) -> io::Result<()> {
+        let (client, sender, target) = (self.client.clone(), self.sender.clone(), target.clone());
         thread::Builder::new().name("wake".to_owned()).stack_size(STACK_BYTES).spawn(move || {
-            client.wake(&target, &uses_linger, |outcome| {
+            client.wake(&target, |outcome| {
                 // Sending fails only if the event loop has already exited, and then the result is
                 // not needed.
                 let _ = sender.send(KeeperEvent::Outcome { id, outcome });

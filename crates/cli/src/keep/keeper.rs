@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::pricing::{LambdaBill, MONTH_S, Prices};
@@ -34,7 +32,6 @@ pub struct KeeperOptions {
 
 struct TargetState {
     target: WakeTarget,
-    uses_linger: Arc<AtomicBool>,
     bill: LambdaBill,
     responded: bool,
     failure: Option<WakeFailure>,
@@ -84,7 +81,6 @@ impl<E: KeeperEnvironment> RemoteKeeper<E> {
                 self.planner.add(spec.wanted);
                 self.targets.push(TargetState {
                     target: spec.target,
-                    uses_linger: Arc::default(),
                     bill: LambdaBill::default(),
                     responded: false,
                     failure: None,
@@ -135,7 +131,7 @@ impl<E: KeeperEnvironment> RemoteKeeper<E> {
         let state = &mut self.targets[wake.target];
         state.bill.begun(wake.id, now);
         self.calls.insert(wake.id, (wake.target, now));
-        self.environment.send_wake(wake.id, &state.target, &state.uses_linger)
+        self.environment.send_wake(wake.id, &state.target)
     }
 
     fn handle_event(&mut self, event: KeeperEvent) -> anyhow::Result<()> {
@@ -178,9 +174,8 @@ impl<E: KeeperEnvironment> RemoteKeeper<E> {
         state.bill.responded(id, until);
         state.responded = true;
         state.failure = None;
-        if !state.uses_linger.load(std::sync::atomic::Ordering::Relaxed) && self.calls.contains_key(&id) {
-            // An ordinary wake request is finished once it has a response. A streaming `/v1/linger`
-            // request stays in `calls` until its `Ended` event arrives.
+        // A streamed request stays in `calls` until its `Ended` event arrives.
+        if !response.is_streamed {
             self.calls.remove(&id);
         }
         let took_ms = (now - begun).as_millis() as u64;

@@ -21,6 +21,9 @@ pub struct WakeResult {
     /// How long the replica took to bootstrap after it started, in milliseconds.
     pub filled_ms: Option<u64>,
     pub root: Option<String>,
+    /// Whether the response stays open, so that [`WakeEvent::Ended`] follows.
+    #[serde(skip)]
+    pub is_streamed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

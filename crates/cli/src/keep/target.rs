@@ -19,7 +19,7 @@ pub enum WakeTarget {
         function: String,
         region: String,
     },
-    /// Base URL of a host that serves `/v1/wake` or `/v1/linger`, without a trailing slash.
+    /// Base URL of a host that serves `/v1/wake`, without a trailing slash.
     Url(String),
 }
 

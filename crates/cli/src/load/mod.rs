@@ -135,10 +135,6 @@ pub struct LoadArgs {
     #[arg(long)]
     skip_bad: bool,
 
-    /// Stop at the first bad line (the default without --skip-bad)
-    #[arg(long, hide = true, conflicts_with = "skip_bad")]
-    strict: bool,
-
     /// Resend batches whose outcome is unknown, even if they may then be applied twice
     #[arg(long)]
     retry_ambiguous: bool,

@@ -145,7 +145,6 @@ pub fn event(etag: &str, body: &[u8]) -> Vec<u8> {
 /// Encodes a response as an event if the client has not seen it, and updates `last`, the id of the
 /// client's latest event.
 ///
-/// Older versions of the component send no ETag, so their responses always count as changed.
 /// Responses from a bootstrapping replica are skipped, because they may lack data and an event has
 /// no header to indicate that.
 pub fn event_if_changed(
@@ -167,7 +166,7 @@ pub fn event_prefix_if_changed(
     let tag = tag_of(headers).unwrap_or_default();
     let id = id_of(tag);
     let is_incomplete = headers.iter().any(|(name, value)| name == "dayfly-complete" && value == "false");
-    if status != 200 || is_incomplete || !id.is_empty() && last.as_deref() == Some(id) {
+    if status != 200 || is_incomplete || last.as_deref() == Some(id) {
         return None;
     }
     *last = Some(id.to_owned());
@@ -226,9 +225,5 @@ mod tests {
             Some(&b"id: a2\ndata: 2\n\n"[..])
         );
         assert_eq!(last.as_deref(), Some("a2"));
-        assert!(
-            (0..2).all(|_| event_if_changed(200, &[], b"2", &mut last).is_some()),
-            "untagged responses always count as changed"
-        );
     }
 }

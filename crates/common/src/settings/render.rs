@@ -23,7 +23,7 @@ fn row(setting: &Setting) -> String {
     let aliases: String = setting.names[1..].iter().map(|name| format!(" (alias `{name}`)")).collect();
     format!(
         "| `{}` {}{aliases} | {} | {}{others} | {} |\n",
-        setting.names[0],
+        setting.key,
         setting.value_name.replace('|', "\\|"),
         setting.users.join(", "),
         shown(setting.default),

@@ -25,9 +25,9 @@ pub enum SettingDefault {
 /// A setting with its names, bounds, default and help.
 #[derive(Debug, PartialEq)]
 pub struct Setting {
-    /// The stable name, which `dayfly config --json` reports.
+    /// The name of the setting.
     pub key: &'static str,
-    /// Every accepted name, in order of precedence. The first is the documented one.
+    /// Every accepted name, in order of precedence: the key, and then any alias.
     pub names: &'static [&'static str],
     /// The placeholder for the value in the help.
     pub value_name: &'static str,

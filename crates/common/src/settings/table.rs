@@ -22,7 +22,7 @@ pub fn used_by(user: &str) -> impl Iterator<Item = &'static Setting> {
 macro_rules! settings {
     ($($heading:literal {$(
         $name:ident $(needs $needs:ident)?:
-            $key:literal $(renamed $renamed:literal)? $(alias $alias:literal)?, $value_name:literal [$($user:ident)+]
+            $key:literal $(alias $alias:literal)?, $value_name:literal [$($user:ident)+]
             $kind:expr, $default:expr;
             $(on $host:ident: $host_kind:expr, $host_default:expr;)*
             $help:literal;
@@ -31,7 +31,7 @@ macro_rules! settings {
             #[doc = concat!("The setting `", $key, "`.")]
             pub static $name: Setting = Setting {
                 key: $key,
-                names: &[$($renamed,)? $key, $($alias)?],
+                names: &[$key, $($alias)?],
                 value_name: $value_name,
                 kind: $kind,
                 default: $default,
@@ -100,12 +100,11 @@ settings! {
             "The regions among which the replicas are divided";
         CONFIRM: "confirm", "WHEN" [up node lambda spin embedded]
             Choice(&["broker", "local", "stored"]), Described("broker; stored with `data` and no broker log");
-            on SPIN: Choice(&["broker", "local", "stored", "both", "store"]), Is("stored");
+            on SPIN: Choice(&["broker", "local", "stored", "store"]), Is("stored");
             "When a write is acknowledged to the client: `local` once the replica has applied it, \
              `broker` once the broker has confirmed it, `stored` once it is also saved in `data` \
-             or Spin's key-value store. Spin also accepts `both`, an alias of `stored`, and \
-             `store`, which waits for the save but not for the broker. If the broker is a bucket, \
-             the default waits for the bucket";
+             or Spin's key-value store. Spin also accepts `store`, which waits for the save but \
+             not for the broker. If the broker is a bucket, the default waits for the bucket";
         STRICT_CONFIRM: "strict-confirm", "true|false" [up node lambda spin embedded]
             Switch, Is("false");
             "Reject a write that asks for a weaker confirmation than `confirm`, with 403 \
@@ -152,7 +151,7 @@ settings! {
             Number(4, 65_536), Is("128");
             "The total memory for large request bodies and responses. When it is exhausted, \
              requests get 503 busy";
-        QUEUE: "queue" renamed "request-backlog", "N" [up node]
+        REQUEST_BACKLOG: "request-backlog", "N" [up node]
             Number(0, 65_536), Is("1024");
             "How many requests may wait for a free replica (`dayfly up`) or be in progress at \
              once (`dayfly node`, for reads and writes each). Additional requests get 503 no_replica";
@@ -222,7 +221,7 @@ settings! {
     }
 
     "Budgets" {
-        AWAKE_SECONDS: "awake-seconds" alias "awake", "SECONDS" [up node embedded]
+        AWAKE_SECONDS: "awake-seconds", "SECONDS" [up node embedded]
             Seconds(0.1, 3_600.0), Described("60; longer above 100 replicas; 3 with --ephemeral");
             "The length of an awake period, the time for which a replica announces that it will \
              be running. With --ephemeral, a replica is frozen when the period ends, or earlier \
@@ -284,14 +283,13 @@ settings! {
         HOLD_FOLDING: "hold-folding", "true|false" [up node lambda spin embedded]
             Switch, Is("false");
             "Suspend folding in the whole cluster while this \
-             replica is a member. This allows a rollback to a version without folding, but the \
-             state grows with each writer";
-        LOG: "log" renamed "broker-log", "true|false" [up node doctor lambda spin embedded]
+             replica is a member. The state then grows with each writer";
+        LOG: "broker-log" alias "log", "true|false" [up node doctor lambda spin embedded]
             Switch, Described("true with RabbitMQ");
             "Keep a log of all writes on the broker, from which the database is restored if all \
              replicas stop. A broker without streams, such as Amazon MQ, needs a bucket in `data` \
              instead. Use the same value in the whole cluster";
-        LOG_MIB: "log-mib" renamed "broker-log-mib", "MIB" [up node doctor lambda spin embedded]
+        LOG_MIB: "broker-log-mib", "MIB" [up node doctor lambda spin embedded]
             Number(16, 1_048_576), Described("eight times `store-mib`, at least 512");
             on SPIN: Number(0, 1_048_576), Described("eight times `store-mib`, at least 512");
             "The size of the broker log, which is fixed when the log is created. Choose at least \
@@ -311,7 +309,7 @@ settings! {
             Seconds(0.0, 86_400.0), Is("10");
             "How often an awake replica saves the writes that `confirm` has not saved to `data` \
              already. With 0 it saves them only before a freeze or shutdown";
-        KEEP: "keep" renamed "freeze-on-exit", "true|false" [node embedded]
+        KEEP: "freeze-on-exit" alias "keep", "true|false" [node embedded]
             Switch, Is("false");
             "Remain a cluster member after shutdown. Within the `retention` period, the replica \
              can restart under the same `name` and read the messages queued for it. If `data` is \
@@ -384,9 +382,6 @@ settings! {
     }
 
     "Lambda and Spin" {
-        FILL_SECONDS: "fill-seconds", "SECONDS" [lambda spin embedded]
-            Number(0, 60), Described("none");
-            "Overrides `fill-ms` with a value in seconds";
         LINGER: "linger", "TIME" [lambda embedded]
             Text(64), Described("`confirmed`; `quiet` for a function without a broker log or a bucket");
             on EMBEDDED: Choice(&["confirmed"]), Is("confirmed");
@@ -394,8 +389,7 @@ settings! {
              it suspends as soon as the invocation's writes are confirmed, which needs a bucket, a \
              broker log or an awake replica. With `quiet:SECONDS` (0.05 to 60), it stays awake \
              until it has been idle for SECONDS, or a second longer in a busy cluster. `quiet` \
-             means `quiet:0.25`. Otherwise it is a number of seconds, from 0 to 900. The \
-             environment variable LINGER is also accepted";
+             means `quiet:0.25`. Otherwise it is a number of seconds, from 0 to 900";
         METRICS_NAMESPACE: "metrics-namespace", "NAME" [lambda]
             Text(255), Described("none: no metrics are written");
             "The CloudWatch namespace of the metrics, which are written to the log in the embedded \

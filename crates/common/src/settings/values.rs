@@ -180,11 +180,6 @@ impl SettingValues {
         self.text_given(setting).ok_or_else(missing)
     }
 
-    /// Returns how long a request waits for the bootstrap, in milliseconds.
-    pub fn bootstrap_wait_ms(&self) -> u64 {
-        self.number_given(&table::FILL_SECONDS).map_or(self.number(&table::FILL_MS), |seconds| 1_000 * seconds)
-    }
-
     /// Returns the name of a setting as users write it on this host.
     pub fn name(&self, setting: &Setting) -> String {
         self.spelling(setting.key)

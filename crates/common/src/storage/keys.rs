@@ -1,7 +1,5 @@
 //! The names of a cluster's values in a key-value store.
 
-/// The current key separator, and the legacy one that is still read.
-const SEPARATORS: [char; 2] = [':', '/'];
 const DELTA_SUFFIX: &str = "-delta";
 /// Ends the stamp of a delta from a replica that had finished bootstrapping.
 pub(super) const COMPLETE_MARK: &str = "-complete";
@@ -36,17 +34,18 @@ pub(super) enum KeyKind<'a> {
 
 /// Builds and classifies the keys of one cluster.
 pub(super) struct StoreKeys {
-    /// The common prefix of the keys, once with each separator.
-    prefixes: [String; 2],
+    prefix: String,
+    /// The prefix in a store from an early release. Such keys are only loaded and deleted.
+    slash_prefix: String,
 }
 
 impl StoreKeys {
     pub(super) fn new(cluster: &str) -> Self {
-        Self { prefixes: SEPARATORS.map(|separator| format!("dayfly{separator}{cluster}{separator}")) }
+        Self { prefix: format!("dayfly:{cluster}:"), slash_prefix: format!("dayfly/{cluster}/") }
     }
 
     pub(super) fn checkpoint(&self, stamp: &str) -> String {
-        format!("{}state:{stamp}", self.prefixes[0])
+        format!("{}state:{stamp}", self.prefix)
     }
 
     pub(super) fn delta(&self, stamp: &str) -> String {
@@ -64,11 +63,11 @@ impl StoreKeys {
     }
 
     pub(super) fn plan(&self, pass: &str) -> String {
-        format!("{}plan:{pass}", self.prefixes[0])
+        format!("{}plan:{pass}", self.prefix)
     }
 
     pub(super) fn lock(&self, at_ms: u64, stamp: &str) -> String {
-        format!("{}lock:{at_ms}-{stamp}", self.prefixes[0])
+        format!("{}lock:{at_ms}-{stamp}", self.prefix)
     }
 
     /// Returns the stamp in the key of a delta.
@@ -78,8 +77,8 @@ impl StoreKeys {
 
     /// Returns `None` for a key that does not belong to this cluster.
     pub(super) fn kind<'a>(&self, key: &'a str) -> Option<KeyKind<'a>> {
-        let split = |(prefix, separator): (&String, char)| key.strip_prefix(prefix)?.split_once(separator);
-        let (kind, name) = self.prefixes.iter().zip(SEPARATORS).find_map(split)?;
+        let split = |prefix: &str, separator: char| key.strip_prefix(prefix)?.split_once(separator);
+        let (kind, name) = split(&self.prefix, ':').or_else(|| split(&self.slash_prefix, '/'))?;
         Some(match kind {
             "write" => KeyKind::Write,
             "plan" => KeyKind::Plan { pass: name },

@@ -35,8 +35,8 @@ pub struct SharedReadRegistry<K, T, I> {
 struct RegisteredRead<K, T, I> {
     data: T,
     key: K,
-    /// The component's watch id, or `None` if the component does not report changes.
-    watch: Option<u64>,
+    /// The component's watch id.
+    watch: u64,
     is_poll: bool,
     subscribers: u32,
     /// Whether the result may have changed since the last evaluation.
@@ -85,10 +85,10 @@ impl<K: Clone + Ord, T, I: ClockReading + Sub<Output = Duration>> SharedReadRegi
     }
 
     /// Adds a read of `path` without subscribers. The host does its first evaluation.
-    pub fn insert(&mut self, key: K, path: &str, watch: Option<u64>, data: T, now: I) -> ReadId {
+    pub fn insert(&mut self, key: K, path: &str, watch: u64, data: T, now: I) -> ReadId {
         self.last_id.0 += 1;
         self.by_key.insert(key.clone(), self.last_id);
-        self.by_watch.extend(watch.zip(Some(self.last_id)));
+        self.by_watch.insert(watch, self.last_id);
         let read = RegisteredRead {
             data,
             key,
@@ -109,7 +109,7 @@ impl<K: Clone + Ord, T, I: ClockReading + Sub<Output = Duration>> SharedReadRegi
     pub fn subscribe(&mut self, id: ReadId) -> bool {
         let Some(read) = self.reads.get_mut(&id) else { return true };
         read.subscribers += 1;
-        read.is_stale || read.watch.is_none()
+        read.is_stale
     }
 
     /// Counts one subscriber less, and removes the read with its last subscriber.
@@ -125,10 +125,8 @@ impl<K: Clone + Ord, T, I: ClockReading + Sub<Output = Duration>> SharedReadRegi
         let Some(read) = self.reads.remove(&id) else { return };
         self.by_key.remove(&read.key);
         self.schedule.remove(id);
-        if let Some(watch) = read.watch {
-            self.by_watch.remove(&watch);
-            self.unused.insert(watch);
-        }
+        self.by_watch.remove(&read.watch);
+        self.unused.insert(read.watch);
         if self.reads.is_empty() {
             self.polls.waiting.clear();
         }
@@ -143,14 +141,15 @@ impl<K: Clone + Ord, T, I: ClockReading + Sub<Output = Duration>> SharedReadRegi
     ///
     /// # Errors
     /// Returns the first error of `watch`.
-    pub fn renew<E>(&mut self, mut watch: impl FnMut(&T) -> Result<Option<u64>, E>, now: I) -> Result<(), E> {
+    pub fn renew<E>(&mut self, mut watch: impl FnMut(&T) -> Result<u64, E>, now: I) -> Result<(), E> {
         self.unused.clear();
         self.by_watch.clear();
         for (id, read) in &mut self.reads {
             read.watch = watch(&read.data)?;
-            self.by_watch.extend(read.watch.zip(Some(*id)));
+            self.by_watch.insert(read.watch, *id);
         }
-        self.invalidate_all(now);
+        self.select(|_| true).into_iter().for_each(|id| self.invalidate(id));
+        self.checked_at = now;
         Ok(())
     }
 
@@ -162,17 +161,6 @@ impl<K: Clone + Ord, T, I: ClockReading + Sub<Output = Duration>> SharedReadRegi
             }
         }
         self.checked_at = now;
-    }
-
-    /// Schedules all reads.
-    pub fn invalidate_all(&mut self, now: I) {
-        self.select(|_| true).into_iter().for_each(|id| self.invalidate(id));
-        self.checked_at = now;
-    }
-
-    /// Returns when the reads were last checked for changes.
-    pub fn checked_at(&self) -> I {
-        self.checked_at
     }
 
     /// Schedules one read. A [held](Self::hold) read is scheduled when it is released.
@@ -246,7 +234,7 @@ mod tests {
     /// Returns a registry with one evaluated read that has two subscribers.
     fn watched(path: &'static str) -> (SharedReadRegistry<&'static str, (), Duration>, ReadId) {
         let mut registry = SharedReadRegistry::new(NOW);
-        let id = registry.insert(path, path, Some(WATCH), (), NOW);
+        let id = registry.insert(path, path, WATCH, (), NOW);
         assert!(registry.subscribe(id));
         registry.note_evaluated(id, NOW, Duration::ZERO, false);
         assert!(!registry.subscribe(id));

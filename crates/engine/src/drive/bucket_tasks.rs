@@ -57,14 +57,14 @@ impl DrivenInstance {
             },
             LinkTask::Snapshot(kind) => {
                 let (parts, effects) = self.instance.snapshot(kind).map_err(Ended::Lost)?;
-                effects.into_iter().for_each(|effects| self.take(effects));
+                self.take(effects);
                 if let Some(bucket) = &mut self.connection.bucket {
                     bucket.link.log.snapshot(parts);
                 }
             }
             LinkTask::Copy(request) => {
                 let (slice, effects) = self.instance.copy(&request).map_err(Ended::Lost)?;
-                effects.into_iter().for_each(|effects| self.take(effects));
+                self.take(effects);
                 if let Some(bucket) = &mut self.connection.bucket {
                     bucket.link.log.copied(slice);
                 }

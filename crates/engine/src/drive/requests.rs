@@ -15,8 +15,7 @@ use super::responses::{error_response, no_effects};
 use super::storage::Checkpointer;
 use super::subscription::Watched;
 use super::{EventLoop, LoopExit};
-use crate::contract::{Effects, Request, Response};
-use crate::instance::WitReply;
+use crate::contract::{Effects, PipelineReply, Request, Response};
 use crate::options::Confirm;
 
 /// The most requests in one call of the component.
@@ -74,14 +73,14 @@ impl EventLoop {
     }
 
     fn take_following(&mut self, first: &QueuedInvocation) -> Vec<QueuedInvocation> {
-        let DrivenInstance { driver, instance, clock, .. } = &mut self.component;
+        let DrivenInstance { driver, clock, .. } = &mut self.component;
         if !fits_pipeline(first) {
             return Vec::new();
         }
         let mut count = 1;
         let accepts = |next: &QueuedInvocation| {
             count += 1;
-            count <= PIPELINE_MAX && fits_pipeline(next) && instance.has_pipeline()
+            count <= PIPELINE_MAX && fits_pipeline(next)
         };
         driver.take_following(accepts, clock.now())
     }
@@ -175,6 +174,6 @@ fn fits_pipeline(QueuedInvocation { request, reply, .. }: &QueuedInvocation) -> 
         && request.body.len() <= PIPELINED_BODY_MAX
 }
 
-fn to_response(WitReply { status, headers, body, after }: WitReply) -> Response {
+fn to_response(PipelineReply { status, headers, body, after }: PipelineReply) -> Response {
     Response { status, headers, body, after, effects: no_effects() }
 }

@@ -26,8 +26,6 @@ use crate::contract::{Request, Response};
 use crate::instance::Instance;
 use crate::lost::Lost;
 
-/// How often all reads are evaluated if the component does not report changes.
-const POLL_EVERY: Duration = Duration::from_millis(100);
 /// Delay before a watched read is run again after a failed attempt to save the data that its
 /// response shows.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -138,11 +136,7 @@ impl WatchedReads {
         if self.reads.is_empty() {
             return Ok(());
         }
-        match instance.changed()? {
-            Some(changed) => self.reads.note_changes(&changed, Instant::now()),
-            None if self.reads.checked_at().elapsed() >= POLL_EVERY => self.reads.invalidate_all(Instant::now()),
-            None => {}
-        }
+        self.reads.note_changes(&instance.changed()?, Instant::now());
         Ok(())
     }
 

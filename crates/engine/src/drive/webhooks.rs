@@ -6,8 +6,8 @@ use super::LoopExit;
 use super::component::{DrivenInstance, PerEpoch};
 use super::native::SaveOutcome;
 use super::storage::Checkpointer;
-use crate::calls::CallReply;
 use crate::checkpoint::CheckpointError;
+use crate::contract::CallReply;
 use crate::options::Confirm;
 
 /// The id and result of a finished webhook call.

@@ -103,9 +103,8 @@ impl MonthCluster {
         let response = self.instance(slot).invoke(&request)?;
         ensure!(response.status < 300, "{target}: {} {}", response.status, String::from_utf8_lossy(&response.body));
         self.perform(slot, response.effects.clone())?;
-        if response.after.is_some()
-            && let Some(effects) = self.instance(slot).send_burst()?
-        {
+        if response.after.is_some() {
+            let effects = self.instance(slot).send_burst()?;
             self.perform(slot, effects)?;
         }
         Ok(response)

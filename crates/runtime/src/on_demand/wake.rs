@@ -1,7 +1,7 @@
 //! Serves `POST /v1/wake`.
 //!
 //! An instance that runs on demand lives only while a response is open, so it streams a status line
-//! every second. It also has the older route `GET /v1/linger?seconds=N`.
+//! every second. `GET /v1/linger?seconds=N` is an alias.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use dayfly_common::http::wake::{self, STREAM_TYPE};
 use serde_json::json;
 
 use crate::clock::{millis, now, steady, wall_ms};
-use crate::message::{PlainResponse, pairs};
+use crate::message::PlainResponse;
 use crate::replica::api::Request;
 use crate::routes::LINGER_PATH;
 use crate::runtime::HostRuntime;
@@ -24,7 +24,7 @@ const LINE_EVERY: Duration = Duration::from_secs(1);
 /// How far beyond the end of a stream the replica announces that it stays awake.
 const ANNOUNCED_MARGIN_MS: u64 = 5_000;
 
-/// Returns how long a stream lasts, and rejects a client that cannot read one.
+/// Returns how long a stream lasts.
 fn stream_period(request: &Request) -> Result<Duration, HostError> {
     if request.path == LINGER_PATH {
         if request.method != "GET" {
@@ -34,11 +34,6 @@ fn stream_period(request: &Request) -> Result<Duration, HostError> {
         }
         let seconds = request.query.split('&').find_map(|pair| pair.strip_prefix("seconds=")?.parse::<u64>().ok());
         return wake::period(json!({ "seconds": seconds }).to_string().as_bytes(), STREAM_SECONDS);
-    }
-    if !pairs(&request.headers).any(|(name, value)| name == "accept" && value.contains(STREAM_TYPE)) {
-        // A released `dayfly keep` that cannot read the stream needs a 404 to try `/v1/linger`.
-        let text = format!("on Spin this route responds with a stream: send `accept: {STREAM_TYPE}`");
-        return Err(HostError::new(404, "no_such_path", text));
     }
     wake::period(&request.body, STREAM_SECONDS)
 }

@@ -41,7 +41,7 @@ impl SharedReads {
         let key = sharing_key(request);
         let read = self.reads.find(&key).unwrap_or_else(|| {
             let shared = SubscribedRead { request: Rc::clone(request), subscribers: BTreeSet::new() };
-            self.reads.insert(key, &request.path, Some(changes::watch(request)), shared, steady())
+            self.reads.insert(key, &request.path, changes::watch(request), shared, steady())
         });
         if self.reads.data(read).is_some_and(|shared| shared.subscribers.insert(id)) {
             self.reads.subscribe(read);

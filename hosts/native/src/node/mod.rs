@@ -25,7 +25,7 @@ use serde_json::json;
 use tokio::sync::watch;
 use tracing::level_filters::LevelFilter;
 
-use crate::settings::table::{CLUSTER, KEEP, NAME, QUEUE, REGION, ZONE};
+use crate::settings::table::{CLUSTER, KEEP, NAME, REGION, REQUEST_BACKLOG, ZONE};
 use crate::settings::{Node, SettingValues, SettingsArgs};
 use crate::{logging, replica};
 use backend::NodeBackend;
@@ -48,15 +48,15 @@ Paths:
 
 Shutdown:
   Ctrl-C, SIGTERM or a closed terminal starts a graceful shutdown. The node finishes requests in flight,
-  publishes pending writes and leaves the cluster. With --keep it freezes instead, so that it can resume
-  under the same name.
+  publishes pending writes and leaves the cluster. With --freeze-on-exit it freezes instead, so that it
+  can resume under the same name.
   If the broker is unavailable, the node waits up to 20 s to publish pending writes and logs how many
   remain. Allow 30 s before killing the process. A second signal exits immediately and reports the writes
   that were not sent.
 
 Examples:
   dayfly node --broker amqp://me:secret@broker.example/ --region eu
-  DAYFLY_BROKER=amqp://… dayfly node --name eu-1 --data state --keep --listen 127.0.0.1:8081
+  DAYFLY_BROKER=amqp://… dayfly node --name eu-1 --data state --freeze-on-exit --listen 127.0.0.1:8081
   DAYFLY_BROKER=amqp://… dayfly node --data s3://my-bucket/dayfly --confirm stored
   dayfly node --broker s3://my-bucket/dayfly
   dayfly node --config eu.toml --log-format json --json
@@ -177,7 +177,7 @@ async fn node(
     }
 
     let (shutdown_sender, shutdown_receiver) = watch::channel(false);
-    let backend = NodeBackend::new(replica.clone(), values.number(&QUEUE) as usize);
+    let backend = NodeBackend::new(replica.clone(), values.number(&REQUEST_BACKLOG) as usize);
     tokio::spawn(clocks::follow({
         let backend = backend.clone();
         async move || backend.status().await.into_iter().collect()

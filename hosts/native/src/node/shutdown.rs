@@ -20,7 +20,7 @@ const STATUS_MAX: Duration = Duration::from_millis(500);
 pub struct NodeShutdown<'a> {
     pub replica: &'a Replica,
     /// Whether to freeze instead of leaving the cluster, so that the replica can resume under the
-    /// same name (`--keep`).
+    /// same name (`--freeze-on-exit`).
     pub keep: bool,
     /// The checkpoint location for use in messages, such as "the directory state". `None` without
     /// `--data`.

@@ -76,7 +76,7 @@ fn argument(setting: &'static Setting) -> Arg {
     let default = setting.default.text();
     let short = (setting.key == table::REPLICAS_NUMBER.key).then_some('n');
     let argument = Arg::new(setting.key)
-        .long(setting.names[0])
+        .long(setting.key)
         .visible_aliases(&setting.names[1..])
         .short(short)
         .value_name(setting.value_name)

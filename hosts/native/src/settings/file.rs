@@ -113,7 +113,7 @@ mod tests {
         assert_eq!(value("region"), Some(("eu", "d.toml line 2".to_owned())));
         assert_eq!(value("regions"), Some(("a,b", "d.toml line 4".to_owned())));
         assert_eq!(value("replicas"), Some(("10", "d.toml line 5".to_owned())));
-        assert_eq!(value("log"), Some(("true", "d.toml line 6".to_owned())));
+        assert_eq!(value("broker-log"), Some(("true", "d.toml line 6".to_owned())));
         assert_eq!(value("idle"), Some(("2.5", "d.toml line 7".to_owned())));
     }
 

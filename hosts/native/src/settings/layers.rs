@@ -76,7 +76,7 @@ pub mod tests {
 
     #[test]
     fn values_come_with_their_origin() {
-        let values = values::<Node>(&["--region", "eu", "--keep"]).expect("valid settings");
+        let values = values::<Node>(&["--region", "eu", "--freeze-on-exit"]).expect("valid settings");
         let origin = |setting| values.get(setting).map(|(_, origin)| origin.to_string());
         assert_eq!(values.text(&table::REGION), "eu");
         assert_eq!(origin(&table::REGION).as_deref(), Some("flag --region"));
@@ -87,9 +87,8 @@ pub mod tests {
     }
 
     #[test]
-    fn old_flag_names_work_as_aliases() {
-        let values = values::<Up>(&["--ephemeral", "--awake", "2.5"]).expect("valid settings");
-        assert_eq!(values.seconds_given(&table::AWAKE_SECONDS), Some(2.5));
+    fn flag_can_be_given_by_its_alias() {
+        assert!(values::<Node>(&["--keep"]).expect("valid settings").switch(&table::KEEP));
     }
 
     #[test]

@@ -74,7 +74,7 @@ pub fn config(args: &ConfigArgs) -> anyhow::Result<()> {
             (None, SettingDefault::Described(description)) => (format!("({description})"), "default".to_owned()),
             (None, SettingDefault::Is(_)) => unreachable!("a setting with a literal default always has a value"),
         };
-        rows.push([setting.names[0].to_owned(), value, text::printable(&origin), setting.commands().join(", ")]);
+        rows.push([setting.key.to_owned(), value, text::printable(&origin), setting.commands().join(", ")]);
     }
     Ok(write!(out, "{rows}")?)
 }

@@ -9,8 +9,8 @@ use dayfly_local_cluster::{ClusterDataDirectory, KillPolicy, LocalClusterSetting
 
 use crate::replica::{self, BrokerChoice};
 use crate::settings::table::{
-    AWAKE_SECONDS, CONCURRENCY, EPHEMERAL, IDLE, MAX_REPLICAS, MEAN_LIFE, QUEUE, REGIONS, RENEW, REPLICAS_NUMBER,
-    RETENTION, WAKE_WITHIN,
+    AWAKE_SECONDS, CONCURRENCY, EPHEMERAL, IDLE, MAX_REPLICAS, MEAN_LIFE, REGIONS, RENEW, REPLICAS_NUMBER,
+    REQUEST_BACKLOG, RETENTION, WAKE_WITHIN,
 };
 use crate::settings::{SettingError, SettingValues};
 
@@ -91,7 +91,7 @@ impl UpPlan {
                 concurrency: values.number(&CONCURRENCY) as usize,
                 kill_policy: ephemeral.then_some(KillPolicy { idle, mean_life }),
                 replicas_max,
-                queue_max: values.number(&QUEUE) as usize,
+                queue_max: values.number(&REQUEST_BACKLOG) as usize,
                 seed,
                 data_directory: replica::directory(values).map(ClusterDataDirectory::open).transpose()?.map(Arc::new),
             },
@@ -168,9 +168,9 @@ mod tests {
             &["--cluster", "Not A Name"],
             &["--ephemeral", "--max-replicas", "2"],
             &["--ephemeral", "--retention", "5"],
-            &["--ephemeral", "--awake", "0"],
+            &["--ephemeral", "--awake-seconds", "0"],
             &["--idle", "3"],
-            &["--awake", "0.5"],
+            &["--awake-seconds", "0.5"],
             &["--frame-kib", "512"],
             &["--listen", "nowhere"],
             &["--store-mib", "4000"],

@@ -263,7 +263,7 @@ fn fresh_read_fails_at_a_server_that_ignores_it() {
 
 #[test]
 fn ttl_is_an_alias() {
-    let arguments = ["update", "gcounter", "n", "increment", "--ttl", "soon"];
+    let arguments = ["update", "gcounter", "n", "increment", "--expires-in", "soon"];
     run("http://127.0.0.1:1", &arguments).assert_exit(2, &["--expires-in", "a number of seconds"]);
 }
 

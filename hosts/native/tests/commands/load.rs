@@ -282,8 +282,7 @@ fn piped_input_is_applied_up_to_first_invalid_line() {
         for before in [0, 1, 10] {
             let cluster = MockCluster::start();
             let lines = format!("\n{}\n{bad}{}", increments(before), increments(10));
-            let strict = if before == 0 { &["--strict"][..] } else { &[] };
-            let output = run_with_input(&cluster.url(), &[&["load", "-", "--json"], strict].concat(), &lines);
+            let output = run_with_input(&cluster.url(), &["load", "-", "--json"], &lines);
             let line = before + 3;
             output.assert_exit(1, &[&format!("line {line}: "), reason, &format!("resume with --from-line {line}")]);
             assert_eq!(cluster.value("gcounter", "n"), (before > 0).then(|| json!(before)), "{before} {reason}");

@@ -1,5 +1,5 @@
-//! Tests `dayfly keep` with HTTP targets: real replicas in `dayfly up`, and a mock server that only
-//! supports `/v1/linger`.
+//! Tests `dayfly keep` with HTTP targets: real replicas in `dayfly up`, and a mock server that
+//! streams its response, as Spin does.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -11,8 +11,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use axum::Router;
-use axum::extract::{RawQuery, State};
-use axum::routing::get;
+use axum::extract::State;
+use axum::response::IntoResponse;
+use axum::routing::post;
 use serde_json::{Value, json};
 
 use crate::keep::process::{KeeperProcess, LONG_PERIOD, TIMEOUT, program};
@@ -84,7 +85,7 @@ fn keeper_preserves_data_across_replica_deaths() {
         "--replicas",
         "6",
         "--ephemeral",
-        "--awake",
+        "--awake-seconds",
         "1",
         "--idle",
         "20",
@@ -132,7 +133,7 @@ fn wake_responds_after_bootstrap() {
         "--replicas",
         "1",
         "--ephemeral",
-        "--awake",
+        "--awake-seconds",
         "0.5",
         "--mean-life",
         "0",
@@ -173,20 +174,20 @@ fn standing_replicas_accept_wake_requests() {
     assert_eq!(names.len(), 2);
 }
 
-/// Mock handler for `/v1/linger`. Streams two status lines, of which the first has
+/// Mock handler for `/v1/wake`. Streams two status lines, of which the first has
 /// `complete: false`. The first stream then ends early, and the others stay open.
-async fn linger(State(request_count): State<Arc<AtomicU64>>, RawQuery(query): RawQuery) -> axum::body::Body {
-    assert_eq!(query, Some(format!("seconds={LONG_PERIOD}")));
+async fn wake(State(request_count): State<Arc<AtomicU64>>, body: String) -> impl IntoResponse {
+    assert_eq!(body, format!(r#"{{"seconds":{LONG_PERIOD}}}"#));
     let request = request_count.fetch_add(1, Ordering::SeqCst);
     let (sender, receiver) = tokio::sync::mpsc::channel::<String>(2);
     for complete in [false, true] {
-        let status = json!({ "name": format!("spin-{request}"), "complete": complete, "root": "00ff" });
+        let status = json!({ "replica": format!("spin-{request}"), "complete": complete, "root": "00ff" });
         sender.try_send(format!("{status}\n")).expect("the channel has room");
     }
     if request > 0 {
         tokio::spawn(async move { sender.closed().await });
     }
-    axum::body::Body::new(LineStreamBody(receiver))
+    ([("content-type", "application/x-ndjson")], axum::body::Body::new(LineStreamBody(receiver)))
 }
 
 /// A streaming HTTP body that sends each line received from a channel.
@@ -205,12 +206,12 @@ impl hyper::body::Body for LineStreamBody {
 }
 
 #[test]
-fn keeper_falls_back_to_linger_request() {
+fn keeper_replaces_a_stream_that_ends_early() {
     let request_count = Arc::new(AtomicU64::new(0));
     let server =
-        LoopbackServer::start(Router::new().route("/v1/linger", get(linger)).with_state(Arc::clone(&request_count)));
+        LoopbackServer::start(Router::new().route("/v1/wake", post(wake)).with_state(Arc::clone(&request_count)));
     let mut keeper = KeeperProcess::start(&[&format!("{}=1", server.url()), "--seconds", LONG_PERIOD], &[]);
-    let first = keeper.wait_for_event("it lingers", |event| event["event"] == "woken");
+    let first = keeper.wait_for_event("it is woken", |event| event["event"] == "woken");
     assert_eq!((&first["replica"], &first["complete"]), (&json!("spin-0"), &json!(true)));
     keeper.wait_for_event("it ends early", |event| event["event"] == "nobody_holds");
     keeper.wait_for_event("the second is woken", |event| event["replica"] == "spin-1");
@@ -226,7 +227,7 @@ fn foreign_and_unreachable_servers_are_distinguished() {
     let output = program(&[&format!("{}=1", server.url())]).output().expect("the program runs");
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(errors.contains("serves neither POST /v1/wake nor GET /v1/linger"), "{errors}");
+    assert!(errors.contains("check that the URL serves POST /v1/wake"), "{errors}");
     let closed_url = server.url();
     drop(server);
     let output = program(&[&format!("{closed_url}=1"), "--for", "1"]).output().expect("the program runs");

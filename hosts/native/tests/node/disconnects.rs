@@ -7,7 +7,7 @@ use serde_json::json;
 use super::process::{broker_proxy, fresh_cluster};
 use super::{Cleanup, VISITS, node_via_proxy};
 
-/// Maximum number of requests in progress at the node (`--queue`).
+/// Maximum number of requests in progress at the node (`--request-backlog`).
 const QUEUE_SLOTS: usize = 8;
 /// The node's limit on open connections. The test opens more than this in total, so it would hit
 /// the limit if closed connections kept counting.
@@ -23,7 +23,8 @@ fn disconnected_clients_release_their_slots() {
     let _cleanup = Cleanup(cluster.clone());
     let line = broker_proxy();
     let (queue_slots, connections) = (QUEUE_SLOTS.to_string(), CONNECTIONS.to_string());
-    let process = node_via_proxy(&line, &cluster, "a", &["--queue", &queue_slots, "--connections", &connections]);
+    let process =
+        node_via_proxy(&line, &cluster, "a", &["--request-backlog", &queue_slots, "--connections", &connections]);
     wait_for(|| process.get("/readyz").status == 200, || process.get("/readyz").text());
     assert_eq!(process.send("POST", VISITS, &json!({ "increment": 1 })).status, 200);
 

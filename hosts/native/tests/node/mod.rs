@@ -122,7 +122,7 @@ fn kept_node_recovers_from_checkpoint_and_inbox() {
     let data = directory.to_str().expect("UTF-8");
     let a = node(&cluster, "a", &[]);
     wait_for(|| a.get("/readyz").status == 200, || a.get("/readyz").text());
-    let b = node(&cluster, "b", &["--data", data, "--keep"]);
+    let b = node(&cluster, "b", &["--data", data, "--freeze-on-exit"]);
     wait_for(|| b.get("/readyz").status == 200, || b.get("/readyz").text());
     assert_eq!(b.send("POST", VISITS, &json!({ "increment": 1 })).status, 200);
     let ended = b.stop("INT");
@@ -133,7 +133,7 @@ fn kept_node_recovers_from_checkpoint_and_inbox() {
         let found = members["members"].as_array().and_then(|all| all.iter().find(|one| one["name"] == name).cloned());
         found.map(|member| member["state"].clone())
     };
-    assert_ne!(state("b"), Some(json!("gone")), "`--keep` sends no leave message");
+    assert_ne!(state("b"), Some(json!("gone")), "`--freeze-on-exit` sends no leave message");
     assert_eq!(a.send("POST", VISITS, &json!({ "increment": 2 })).status, 200);
     // Stop the only peer, so that `b` can recover only from its data directory and its inbox.
     assert_eq!(a.stop("INT").code, Some(0));

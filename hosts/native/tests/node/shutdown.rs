@@ -31,7 +31,7 @@ fn unsent(process: &ServingProcess) -> u64 {
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 fn writes_from_outage_are_sent_before_exit() {
-    for keep in [&[][..], &["--keep"]] {
+    for keep in [&[][..], &["--freeze-on-exit"]] {
         let cluster = fresh_cluster("behind");
         let _cleanup = Cleanup(cluster.clone());
         let proxy = broker_proxy();

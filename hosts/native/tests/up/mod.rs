@@ -185,7 +185,7 @@ fn data_outlives_ephemeral_replicas() {
         "--regions",
         "eu,us",
         "--ephemeral",
-        "--awake",
+        "--awake-seconds",
         "0.6",
         "--idle",
         "2",
@@ -254,7 +254,7 @@ fn living_initial_replicas(cluster: &UpTestCluster) -> BTreeSet<String> {
 
 #[test]
 fn requests_queue_or_fail_when_all_replicas_are_busy() {
-    let cluster = UpTestCluster::start(&["--replicas", "1", "--queue", "0", "--concurrency", "1"]);
+    let cluster = UpTestCluster::start(&["--replicas", "1", "--request-backlog", "0", "--concurrency", "1"]);
     let outcomes: Vec<RawHttpResponse> = thread::scope(|scope| {
         let clients: Vec<_> = (0..16).map(|_| scope.spawn(|| increment(&cluster))).collect();
         clients.into_iter().map(|client| client.join().expect("it ends")).collect()

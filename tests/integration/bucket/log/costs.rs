@@ -17,15 +17,26 @@ use crate::bucket::{VISITS, expect, increment_times};
 const STALE: Duration = Duration::from_millis(1_100);
 const NEVER_STALE: (&str, &str) = ("DAYFLY_MAX_STALENESS_MS", "600000");
 
+/// The bucket received other requests than the test expected.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct WrongRequestCount(String);
+
 fn expect_requests(cluster: &BucketCluster, expected: &[&str]) -> Result<()> {
     let requests = cluster.proxy.take_requests();
-    ensure!(requests == expected, "{requests:?}, not {expected:?}");
+    ensure!(requests == expected, WrongRequestCount(format!("{requests:?}, not {expected:?}")));
     Ok(())
 }
 
-/// Repeats a failed count once, since a request that times out on a busy machine is sent again.
+/// A request that times out on a busy machine is sent again, so a wrong count is repeated once.
 fn count_twice_at_most(count: fn() -> Result<()>) -> Result<()> {
-    count().inspect_err(|error| eprintln!("counting again: {error:#}")).or_else(|_| count())
+    match count() {
+        Err(error) if error.is::<WrongRequestCount>() => {
+            eprintln!("counting again: {error:#}");
+            count()
+        }
+        outcome => outcome,
+    }
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! Tests the timing of the keeper's event loop in virtual time, against a simulated platform.
 
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::channel;
 
 use serde_json::Value;
@@ -26,7 +25,7 @@ struct SimulatedPlatform {
     freezes: Vec<Duration>,
     /// Until this time, a wake request is throttled if another replica is awake.
     throttles_until: Duration,
-    /// If set, responses are streamed as by `/v1/linger`, and the first stream lasts this long.
+    /// If set, responses are streamed as by Spin, and the first stream lasts this long.
     first_stream: Option<Duration>,
 }
 
@@ -50,7 +49,7 @@ impl KeeperEnvironment for SimulatedPlatform {
         self.now.as_millis() as u64
     }
 
-    fn send_wake(&mut self, id: u64, _: &WakeTarget, uses_linger: &Arc<AtomicBool>) -> io::Result<()> {
+    fn send_wake(&mut self, id: u64, _: &WakeTarget) -> io::Result<()> {
         if self.now < self.throttles_until && self.freezes.iter().any(|at| *at > self.now) {
             self.respond(id, ms(1), WakeEvent::Failed(WakeFailure::new(WakeFailureKind::Throttled, "rate exceeded")));
             return Ok(());
@@ -58,10 +57,17 @@ impl KeeperEnvironment for SimulatedPlatform {
         let awake = self.first_stream.filter(|_| self.freezes.is_empty()).unwrap_or(AWAKE);
         self.freezes.push(self.now + awake);
         let awake_until = Some(self.unix_ms() + AWAKE.as_millis() as u64);
-        let result = WakeResult { replica: format!("r{id}"), complete: true, awake_until, filled_ms: None, root: None };
+        let is_streamed = self.first_stream.is_some();
+        let result = WakeResult {
+            replica: format!("r{id}"),
+            complete: true,
+            awake_until,
+            filled_ms: None,
+            root: None,
+            is_streamed,
+        };
         self.respond(id, BOOTSTRAP, WakeEvent::Responded(result));
-        if self.first_stream.is_some() {
-            uses_linger.store(true, Ordering::Relaxed);
+        if is_streamed {
             self.respond(id, awake, WakeEvent::Ended);
         }
         Ok(())
