@@ -54,6 +54,8 @@ impl LimitsTestClient {
         if response.status >= 400 {
             let error: Value = serde_json::from_slice(&response.body).expect("an error is JSON");
             assert!(error["error"]["message"].is_string(), "{target}: {error}");
+            // The output is shown if a status turns out to be wrong.
+            println!("{target:.40}: {:.200}", error.to_string());
         }
         self.confirm(&response.effects.frames);
         response.status

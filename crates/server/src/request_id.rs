@@ -33,7 +33,7 @@ mod tests {
     fn only_short_printable_ids_are_accepted() {
         let named = |value: &str| {
             let mut headers = HeaderMap::new();
-            headers.insert(&HEADER, HeaderValue::from_str(value).expect("the header value is valid"));
+            headers.insert(&HEADER, HeaderValue::from_bytes(value.as_bytes()).expect("the value is valid"));
             of(&headers)
         };
         assert_eq!(named("abc-1"), "abc-1");

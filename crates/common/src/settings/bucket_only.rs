@@ -95,10 +95,14 @@ mod tests {
     #[test]
     fn settings_of_the_other_mode_are_rejected() {
         let bucket = ("broker", "s3://b/p");
-        assert!(read(&[bucket, ("log", "false"), ("max-staleness-ms", "5")]).unwrap().is_some());
-        for other in
-            [("data", "state"), ("log", "true"), ("queue-type", "quorum"), ("combine-ms", "5"), ("confirm", "stored")]
-        {
+        assert!(read(&[bucket, ("broker-log", "false"), ("max-staleness-ms", "5")]).unwrap().is_some());
+        for other in [
+            ("data", "state"),
+            ("broker-log", "true"),
+            ("queue-type", "quorum"),
+            ("combine-ms", "5"),
+            ("confirm", "stored"),
+        ] {
             let SettingError(message) = read(&[bucket, other]).unwrap_err();
             assert!(message.starts_with(other.0) && message.contains("is a bucket"), "{message}");
         }

@@ -86,6 +86,10 @@ pub(super) fn is_node_down(error: &Error) -> bool {
 /// Converts the error of a connection attempt.
 pub(super) fn connect_error(error: &Error, address: &str, user: &str, vhost: &str, tls: bool) -> BrokerError {
     match error.kind() {
+        // lapin reads the first bytes of another protocol as the length of a frame.
+        ErrorKind::ProtocolError(protocol) if protocol.get_message().as_str().starts_with("frame too large") => {
+            no_amqp(address)
+        }
         ErrorKind::ProtocolError(protocol) => {
             let (code, text) = (protocol.kind().get_id(), protocol.get_message().as_str());
             HINTS.of_connecting(address, user, vhost, code, text).into()
