@@ -103,26 +103,33 @@ const GUEST: &str = r#"(module
     (global $requests (mut i32) (i32.const 0))
 
     ;; At 0: a method. At 16: a response and the future of its sending. At 1024: no trailers, without an error.
-    (func $respond
-        (local $ends i64)
+    ;; Returns the future of the trailers if its write is still pending, and otherwise 0.
+    (func $respond (result i32)
+        (local $ends i64) (local $writer i32)
         (local.set $ends (call $trailers))
         (call $response (call $fields) (i32.const 0) (i32.const 0) (i32.wrap_i64 (local.get $ends)) (i32.const 16))
         (drop (call $status (i32.load (i32.const 16)) (i32.add (i32.const 200) (global.get $requests))))
         (call $return (i32.const 0) (i32.load (i32.const 16)) (i32.const 0) (i64.const 0) (i32.const 0) (i32.const 0)
             (i32.const 0) (i32.const 0))
         (call $drop_sent (i32.load (i32.const 20)))
-        (drop (call $write_trailers
-            (i32.wrap_i64 (i64.shr_u (local.get $ends) (i64.const 32))) (i32.const 1024))))
+        (local.set $writer (i32.wrap_i64 (i64.shr_u (local.get $ends) (i64.const 32))))
+        (select (local.get $writer) (i32.const 0)
+            (i32.eq (call $write_trailers (local.get $writer) (i32.const 1024)) (i32.const -1))))
+
+    ;; Schedules the callback to run once $waitable has an event. Ends the task if $waitable is 0.
+    (func $await (param $waitable i32) (result i32)
+        (local $set i32)
+        (if (i32.eqz (local.get $waitable)) (then (return (i32.const 0))))
+        (local.set $set (call $set_new))
+        (call $join (local.get $waitable) (local.get $set))
+        (i32.or (i32.const 2) (i32.shl (local.get $set) (i32.const 4))))
 
     ;; Schedules the callback to run after $ns nanoseconds.
     (func $after (param $ns i64) (result i32)
-        (local $set i32)
-        (local.set $set (call $set_new))
-        (call $join (i32.shr_u (call $wait_for (local.get $ns)) (i32.const 4)) (local.get $set))
-        (i32.or (i32.const 2) (i32.shl (local.get $set) (i32.const 4))))
+        (call $await (i32.shr_u (call $wait_for (local.get $ns)) (i32.const 4))))
 
     (func (export "[async-lift]wasi:http/handler@0.3.0#handle") (param $request i32) (result i32)
-        (local $method i32)
+        (local $method i32) (local $pending i32)
         (call $method (local.get $request) (i32.const 0))
         (call $drop_request (local.get $request))
         (local.set $method (i32.load8_u (i32.const 0)))
@@ -130,15 +137,17 @@ const GUEST: &str = r#"(module
         (if (i32.eq (local.get $method) (i32.const 4)) (then (unreachable)))
         (if (i32.eq (local.get $method) (i32.const 3))
             (then (call $owe (i32.const 1)) (return (call $after (i64.const 3600_000_000_000)))))
-        (call $respond)
+        (local.set $pending (call $respond))
         (if (i32.eq (local.get $method) (i32.const 2)) (then (return (call $after (i64.const 2_000_000_000)))))
         (if (i32.eq (local.get $method) (i32.const 8)) (then (return (call $after (i64.const 3600_000_000_000)))))
-        (i32.const 0))
+        (call $await (local.get $pending)))
 
     (func (export "[callback][async-lift]wasi:http/handler@0.3.0#handle")
         (param $event i32) (param $subtask i32) (param $state i32) (result i32)
+        ;; Event 1 is the end of a wait. Otherwise the trailers have been read.
+        (if (i32.ne (local.get $event) (i32.const 1)) (then (return (i32.const 0))))
         (call $drop_subtask (local.get $subtask))
-        (if (call $owed) (then (call $respond)))
+        (if (call $owed) (then (return (call $await (call $respond)))))
         (i32.const 0))
 
     ;; Called for methods that have no number, which no test sends.

@@ -3,7 +3,7 @@
 //! none may trap.
 
 use dayfly_engine::contract::{Config, Receipt, Request, Verdict};
-use dayfly_engine::{Instance, KeyLimits, Limits, Runtime, SystemWorld};
+use dayfly_engine::{Instance, KeyLimits, Limits, Runtime, VirtualClock, VirtualWorld};
 use serde_json::{Value, json};
 
 use crate::guest;
@@ -13,6 +13,8 @@ const PAYLOAD_BYTES: usize = 65_000;
 
 struct LimitsTestClient {
     instance: Instance,
+    /// No broker returns any frame, so in real time a slow run would look like an outage.
+    clock: VirtualClock,
     random: u64,
     /// Counter that makes every generated element, field and key unique.
     serial: u64,
@@ -20,10 +22,12 @@ struct LimitsTestClient {
 
 impl LimitsTestClient {
     fn start(runtime: &Runtime, store_bytes: u64, seed: u64) -> Self {
-        let mut instance = runtime.instantiate(SystemWorld).expect("an instance slot is free");
+        let clock = VirtualClock::at_ms(1_800_000_000_000);
+        let mut instance =
+            runtime.instantiate(VirtualWorld::new(clock.clone(), seed)).expect("an instance slot is free");
         instance.start(&Config { store_bytes, bootstrap_ms: 0, burst_ms: 0, ..guest::config("c", "a") }).unwrap();
         instance.wake(u64::MAX).unwrap();
-        Self { instance, random: seed, serial: 0 }
+        Self { instance, clock, random: seed, serial: 0 }
     }
 
     fn below(&mut self, bound: u64) -> u64 {
@@ -48,6 +52,7 @@ impl LimitsTestClient {
             if !dayfly_driver::awaits_lease(&response.headers, &mut request.headers) {
                 break response;
             }
+            self.clock.advance_ms(100);
             let ticked = self.instance.tick().unwrap_or_else(|lost| panic!("during {target}: {lost}"));
             self.confirm(&[response.effects.frames, ticked.frames].concat());
         };
