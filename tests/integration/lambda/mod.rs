@@ -176,7 +176,7 @@ fn idle_function_freezes_early_without_consumers() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn zero_linger_freezes_after_the_response() -> Result<()> {
-    let function = SimulatedFunction::start(&fresh_cluster("lambda"), &[("LINGER", "0")])?;
+    let function = SimulatedFunction::start(&fresh_cluster("lambda"), &[("DAYFLY_LINGER", "0")])?;
     ensure!(function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?.value()? == json!(["x"]));
     function.await_frozen()?;
     ensure!(function.get("/v1/data/gset/k")?.value()? == json!(["x"]));
