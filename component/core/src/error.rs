@@ -132,13 +132,8 @@ pub enum RequestError {
     #[error("this idempotency-key has a lower sequence number than the last one used with its client id")]
     KeyOutdated,
     #[error(
-        "this request needs a feature that every member must support, but {0} runs an earlier version; upgrade it, \
-        or wait until it leaves the cluster or its membership expires"
-    )]
-    NeedsUpgrade(String),
-    #[error(
-        "{0} runs a release before 0.1.1, which cannot read the writes of this one; stop it, or upgrade the cluster \
-        one release at a time"
+        "{0} may run a release before 0.3.0, which would lose the writes of this one; stop all replicas of earlier \
+        releases"
     )]
     MemberTooOld(String),
     #[error(
@@ -242,7 +237,7 @@ impl RequestError {
             Self::BrokenView(_) => (409, "broken_view"),
             Self::ViewTooLarge => (507, "view_too_large"),
             Self::AlreadySet(_) => (409, "already_set"),
-            Self::NeedsUpgrade(_) | Self::MemberTooOld(_) => (409, "needs_upgrade"),
+            Self::MemberTooOld(_) => (409, "needs_upgrade"),
             Self::PayloadTooLarge => (413, "payload_too_large"),
             Self::BatchTooLarge(_) => (413, "batch_too_large"),
             Self::BodyTooLarge => (413, "body_too_large"),

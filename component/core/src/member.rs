@@ -388,35 +388,26 @@ impl Members {
         self.table.iter().filter(move |(_, member)| !self.is_expired(member.awake_until, now))
     }
 
-    /// Returns the name of a member, awake or dormant, that cannot decode `formats`, if there is
-    /// one.
-    pub fn member_lacking(&self, formats: Formats, now: Timestamp) -> Option<&str> {
-        if formats == Formats::default() {
-            None
-        } else {
-            self.find_by_host(|host| Formats::of_host(host).1 < formats, now)
-        }
+    /// Returns the name of an awake member whose format is below `formats`, if there is one.
+    pub fn running_member_below(&self, formats: Formats, now: Timestamp) -> Option<&str> {
+        let is_below = |host: &str| Formats::of_host(host).1 < formats;
+        self.with_host(is_below, now).find(|(_, it)| self.presence(*it, now) == MemberPresence::Awake).map(|it| it.0)
     }
 
-    /// Like [`Self::member_lacking`], but only for members that are awake.
-    pub fn running_member_lacking(&self, formats: Formats, now: Timestamp) -> Option<&str> {
-        self.member_lacking(formats, now)?;
-        let mut running = self.current(now).filter(|(_, member)| self.presence(*member, now) == MemberPresence::Awake);
-        running.find(|(_, member)| Formats::of_host(member.host).1 < formats).map(|(name, _)| name)
-    }
-
-    /// Returns the name of a member, if any, that has disabled folding or does not support it.
+    /// Returns the name of a member, if any, that has disabled folding.
     pub fn member_blocking_folding(&self, now: Timestamp) -> Option<&str> {
-        self.find_by_host(|host| !Formats::allows_folding(host), now)
+        self.with_host(Formats::holds_folding, now).next().map(|(name, _)| name)
     }
 
-    fn find_by_host(&self, lacks: impl Fn(&str) -> bool + Copy, now: Timestamp) -> Option<&str> {
-        // Fast path: many members have the same `host` description, so test the few distinct ones
-        // before scanning all members.
-        if !self.table.hosts().any(lacks) {
-            return None;
-        }
-        self.current(now).find(|(_, member)| !member.left && lacks(member.host)).map(|(name, _)| name)
+    /// Iterates over the current members whose host string `matches`.
+    fn with_host(
+        &self,
+        matches: impl Fn(&str) -> bool + Copy,
+        now: Timestamp,
+    ) -> impl Iterator<Item = (&str, Member<'_>)> {
+        // Many members have the same host string, so test the few distinct ones before a scan.
+        let members = self.table.hosts().any(matches).then(|| self.current(now));
+        members.into_iter().flatten().filter(move |(_, member)| !member.left && matches(member.host))
     }
 
     /// Returns the number of members in the table.
@@ -509,21 +500,16 @@ mod tests {
     }
 
     #[test]
-    fn older_member_is_reported_until_gone() {
+    fn older_member_is_reported_while_it_runs() {
         let mut members = Members::new(7_200_000, 2_000);
         let reported = |name: &str, host: &str| MemberRecord { host: host.into(), ..record(name, 1, false, NOW) };
-        members.observe(&reported("a", "native+2"), NOW);
-        assert_eq!(members.member_lacking(Formats::WITH_EXPIRY, NOW), None);
+        members.observe(&reported("a", "native+7"), NOW);
+        assert_eq!(members.running_member_below(Formats::PREVIOUS, NOW), None);
         members.observe(&reported("b", "lambda"), NOW);
-        assert_eq!(members.member_lacking(Formats::WITH_EXPIRY, NOW), Some("b"));
-        assert_eq!(members.member_lacking(Formats::default(), NOW), None);
-        assert_eq!(
-            members.member_lacking(Formats::WITH_EXPIRY, NOW.plus_ms(7_202_001)),
-            None,
-            "the member has expired"
-        );
+        assert_eq!(members.running_member_below(Formats::PREVIOUS, NOW), Some("b"));
+        assert_eq!(members.running_member_below(Formats::PREVIOUS, NOW.plus_ms(60_000)), None, "it is dormant");
         members.observe(&MemberRecord { left: true, ..reported("b", "lambda") }, NOW);
-        assert_eq!(members.member_lacking(Formats::WITH_EXPIRY, NOW), None, "the member has left");
+        assert_eq!(members.running_member_below(Formats::PREVIOUS, NOW), None, "it has left");
     }
 
     #[test]

@@ -374,7 +374,6 @@ impl Replica {
             overlay.detect_pause(turn.now);
         }
         self.watches.expire_etags(&mut self.node.store, turn.now);
-        self.node.note_versions(turn.now);
         self.collector.advance_time(&mut self.node, turn.now);
     }
 

@@ -5,11 +5,15 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::config::Config;
+use dayfly_core::dot::WriterId;
 use dayfly_core::effect::{Effects, PublishOutcome, Receipt, Route};
+use dayfly_core::frame::{Frame, FrameBody};
 use dayfly_core::http::Request;
 use dayfly_core::keys::ClusterKeys;
 use dayfly_core::replica::Replica;
+use dayfly_core::store::{Store, Write};
 use dayfly_core::time::Timestamp;
 
 use crate::stepped::{BEGIN, CLUSTER, SteppedReplica, bodies};
@@ -55,92 +59,65 @@ fn replicas_with_one_name_and_start_time_join_each_others_writes() {
 /// A time at which a member that was last heard from at the start counts as frozen.
 const FROZEN_MS: u64 = 120_000;
 
-fn beside_member_of_format_6() -> SteppedReplica {
+/// Returns a replica that has heard from the member `old`, which announces `format`.
+fn beside_member_of_format(format: u8) -> SteppedReplica {
     let (mut subject, mut earlier) = (SteppedReplica::start("it", 32, 1), SteppedReplica::start("old", 32, 2));
     let mut announcement =
         earlier.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 10_000), turn)).frames.remove(0).body;
     let host = announcement.windows(7).position(|part| part == b"native+").expect("the frame names its host");
-    announcement[host + 7] = b'6';
+    announcement[host + 7] = b'0' + format;
     subject.call(1, |replica, turn| replica.receive(&[announcement], turn));
     subject
 }
 
+impl SteppedReplica {
+    /// Receives an increment under `writer` from a third replica, of this release.
+    fn learn_of_writer(&mut self, writer: WriterId) {
+        let mut store = Store::new();
+        let mut write = Write::begin(&mut store, writer, usize::MAX);
+        write.put(&Cell::of_key("other", DataType::GCounter), &[1]).expect("the store has no limit");
+        let dots = write.commit();
+        let woken = Self::start("peer", 32, 3).call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 10_000), turn));
+        let heartbeat = Frame::decode(&woken.frames[0].body, CLUSTER).expect("a replica sent it");
+        let frame = Frame { body: FrameBody::Delta(store.extract(&dots)), ..heartbeat }.encode(CLUSTER);
+        self.call(1, |replica, turn| replica.receive(&[frame], turn));
+        assert_eq!(self.request(1, "GET", "/v1/data/gcounter/other", "").status, 200);
+    }
+
+    fn accepts_writes(&mut self, at: u64) -> bool {
+        let response = self.request(at, "POST", "/v1/data/gcounter/k", r#"{"increment":1}"#);
+        let text = String::from_utf8_lossy(&response.body);
+        assert!(response.status == 200 || (text.contains("needs_upgrade") && text.contains("old may run")), "{text}");
+        response.status == 200
+    }
+}
+
 #[test]
 fn writes_are_rejected_while_a_member_below_format_7_runs() {
-    let mut subject = beside_member_of_format_6();
-    let rejected = subject.request(2, "POST", "/v1/data/gcounter/k", r#"{"increment":1}"#);
-    let text = String::from_utf8_lossy(&rejected.body).into_owned();
-    assert!(rejected.status == 409 && text.contains("needs_upgrade") && text.contains("old"), "{text}");
+    let mut subject = beside_member_of_format(6);
+    assert!(!subject.accepts_writes(2));
     assert_eq!(subject.request(3, "GET", "/v1/data/gcounter/k", "").status, 404);
+    assert!(subject.accepts_writes(FROZEN_MS));
 }
 
 #[test]
-fn view_order_is_rejected_while_a_member_cannot_parse_it() {
-    let mut subject = beside_member_of_format_6();
-    for (option, status) in [("", 204), (r#","order":"asc""#, 409), (r#","order":"desc""#, 409)] {
-        let inner = format!(r#"{{"from":{{"prefix":""}},"steps":[{{"top":1,"by":""{option}}}]}}"#);
-        let outer = format!(r#"{{"from":{{"prefix":""}},"steps":[{{"union":{inner}}}]}}"#);
-        assert_eq!(
-            [inner, outer].map(|view| subject.request(FROZEN_MS, "PUT", "/v1/views/v", &view).status),
-            [status; 2]
-        );
-    }
-}
-
-#[test]
-fn expire_and_ttl_if_none_need_member_format_7() {
-    let mut subject = beside_member_of_format_6();
-    for (body, status) in [
-        (r#"{"fst":{"type":"gset","add":[1],"expires_in":9}}"#, 200),
-        (r#"{"fst":{"type":"gset","add":[1],"expires_in":9,"ttl_if_none":true}}"#, 409),
-        (r#"{"fst":{"type":"gset","expire":[1],"expires_in":9}}"#, 409),
-        (r#"{"expire":true,"expires_in":9}"#, 409),
+fn writes_are_rejected_beside_format_7_if_the_newest_writer_is_of_0_2_0() {
+    let of_0_2_0 = |ago_ms: u64| WriterId::generate(Timestamp(BEGIN - ago_ms), &mut || 1 << 32);
+    let of_0_3_0 = |ago_ms| of_0_2_0(ago_ms).with_generations();
+    for (format, writers, is_accepted) in [
+        (7, vec![of_0_2_0(60_000)], false),
+        (7, vec![of_0_3_0(90_000), of_0_2_0(60_000)], false),
+        // A correction by a replica of this release must not hide the older writer.
+        (7, vec![of_0_2_0(60_000), of_0_3_0(0)], false),
+        (7, vec![of_0_2_0(90_000), of_0_3_0(60_000)], true),
+        (7, vec![], true),
+        (8, vec![of_0_2_0(60_000)], true),
     ] {
-        assert_eq!(subject.request(FROZEN_MS, "POST", "/v1/data/pair/k", body).status, status, "{body}");
+        let mut subject = beside_member_of_format(format);
+        writers.iter().for_each(|writer| subject.learn_of_writer(*writer));
+        assert_eq!(subject.accepts_writes(2), is_accepted, "{format}, {writers:?}");
+        assert!(subject.accepts_writes(FROZEN_MS));
     }
-}
-
-#[test]
-fn new_features_are_rejected_while_old_member_exists() {
-    let mut subject = SteppedReplica::start("it", 32, 1);
-    let mut earlier = SteppedReplica::start("old", 32, 2);
-    let mut announcement =
-        earlier.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 10_000), turn)).frames.remove(0).body;
-    // Make the frame look like one from the oldest builds, by removing the `+7` after the host
-    // name. That suffix announces which features the sender can decode.
-    let host = announcement.windows(9).position(|part| part == b"\x08native+7").expect("the frame names its host");
-    announcement.splice(host..host + 9, *b"\x06native");
-    subject.call(1, |replica, turn| replica.receive(&[announcement], turn));
-    let with_ttl = r#"{"add":["a"],"expires_in":60}"#;
-    let rejected = subject.request(FROZEN_MS, "POST", "/v1/data/orset/k", with_ttl);
-    let text = String::from_utf8_lossy(&rejected.body).into_owned();
-    assert!(rejected.status == 409 && text.contains("needs_upgrade") && text.contains("old"), "{text}");
-    assert_eq!(subject.request(FROZEN_MS, "POST", "/v1/data/ivar/k", r#"{"set":1}"#).status, 409);
-    let idempotent = Request {
-        method: "POST".into(),
-        path: "/v1/data/gcounter/k".into(),
-        headers: vec![("idempotency-key".into(), "a".into())],
-        body: br#"{"increment":1}"#.into(),
-        ..Request::default()
-    };
-    assert_eq!(
-        subject.call(FROZEN_MS, |replica, turn| replica.invoke(&idempotent, turn)).status,
-        409,
-        "old members cannot deduplicate"
-    );
-    assert_eq!(
-        subject.request(FROZEN_MS, "POST", "/v1/data/orset/k", r#"{"add":["a"]}"#).status,
-        200,
-        "other writes still work"
-    );
-    let status: serde_json::Value =
-        serde_json::from_slice(&subject.request(FROZEN_MS, "GET", "/v1/status", "").body).expect("the status is JSON");
-    assert!(status["folding"]["waits_for"] == "member" && status["folding"]["member"] == "old", "{status}");
-    // Simulate upgrading the old member by delivering a frame that still has the feature version
-    // suffix. All members can now decode TTLs, so a write with a TTL must be accepted.
-    let woken = earlier.call(FROZEN_MS, |replica, turn| replica.wake(Timestamp(BEGIN + FROZEN_MS + 20_000), turn));
-    subject.call(FROZEN_MS, |replica, turn| replica.receive(&bodies(&woken), turn));
-    assert_eq!(subject.request(FROZEN_MS, "POST", "/v1/data/orset/k", with_ttl).status, 200);
 }
 
 #[test]

@@ -139,7 +139,6 @@ impl GroupResults {
     }
 
     pub fn finish(self) -> ApiResponse {
-        // Up to 0.2.0, a write could overtake one that was not applied.
         ApiResponse::json(200, [br#"{"results":["#, &self.body[..], br#"],"ordered":true}"#].concat())
     }
 

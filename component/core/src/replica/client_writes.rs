@@ -12,7 +12,7 @@ use crate::effect::FrameId;
 use crate::error::{RequestError, Wait};
 use crate::ids::dot::Seq;
 use crate::ids::observed::ObservedContext;
-use crate::time::{Timestamp, Turn};
+use crate::time::Turn;
 use crate::triggers::TRIGGERS_MAX;
 use crate::types::catalog;
 use crate::types::idempotency::IdempotencyKey;
@@ -21,7 +21,6 @@ use crate::values::catalog::SystemCatalog;
 use crate::values::cell::DataType;
 use crate::values::payload::request::IdempotencyKeyKind;
 use crate::views::VIEWS_MAX;
-use crate::wire::formats::Formats;
 
 impl Replica {
     pub(super) fn write(
@@ -121,14 +120,9 @@ impl Replica {
         is_batch: bool,
         turn: &mut Turn<'_>,
     ) -> Result<AppliedWrite, RequestError> {
-        let header_formats = match (&idempotency_key, &observed) {
-            (Some(_), _) => Formats::WITH_IDEMPOTENCY,
-            (None, Some(_)) => Formats::WITH_OBSERVED,
-            (None, None) => Formats::default(),
-        };
-        self.node.check_formats(operations, header_formats, turn.now)?;
+        self.node.prepare(operations, turn.now)?;
         if let [(name, _, Operation::Record(catalog_kind, Some(definition)))] = &*operations {
-            self.check_definition(*catalog_kind, name, definition, turn.now)?;
+            self.check_definition(*catalog_kind, name, definition)?;
         }
         self.claims.acquire(&mut self.node, &self.corrections, operations, claim, turn)?;
         if observed.is_some() {
@@ -142,13 +136,7 @@ impl Replica {
 
     /// Validates a view or trigger definition against the local state, which request parsing cannot
     /// do.
-    fn check_definition(
-        &self,
-        catalog_kind: SystemCatalog,
-        name: &str,
-        text: &str,
-        now: Timestamp,
-    ) -> Result<(), RequestError> {
+    fn check_definition(&self, catalog_kind: SystemCatalog, name: &str, text: &str) -> Result<(), RequestError> {
         let (most, what) =
             if catalog_kind == SystemCatalog::Views { (VIEWS_MAX, "views") } else { (TRIGGERS_MAX, "triggers") };
         if catalog::read(&self.node.store, catalog_kind, name).is_none()
@@ -159,7 +147,7 @@ impl Replica {
             )));
         }
         if catalog_kind == SystemCatalog::Views {
-            views::check(&self.node, name, text, now)
+            views::check(&self.node, name, text)
         } else {
             self.triggers.check(&self.node, text)
         }

@@ -101,7 +101,6 @@ impl Replica {
     pub(super) fn work(&mut self, turn: &mut Turn<'_>) {
         self.node.members.expire(turn.now);
         self.node.apply_folds();
-        self.node.note_versions(turn.now);
         self.collector.advance_time(&mut self.node, turn.now);
         if self.is_due(Deadline::Combined, turn.now) {
             self.combiner.send_combined(&mut self.node, turn);

@@ -87,12 +87,11 @@ impl Collector {
     }
 
     /// Returns how long an item is kept after it expires, before it is garbage-collected.
-    fn grace_ms(&self, node: &Node, now: Timestamp) -> u64 {
+    fn grace_ms(&self, node: &Node) -> u64 {
         // Keep expired items much longer (`retention_ms`) if they may still be live elsewhere. That
         // is possible if this replica loaded a checkpoint and is alone, since a peer with a newer
-        // checkpoint may still start. It is also possible if a member runs an older version, whose
-        // new writes to an expired item can look expired too.
-        let is_unsure = (self.has_loaded && node.members.len() <= 1) || node.has_older_members(now);
+        // checkpoint may still start.
+        let is_unsure = self.has_loaded && node.members.len() <= 1;
         if is_unsure && !is_short_of_memory(node) { node.config.retention_ms.max(GRACE_MS) } else { GRACE_MS }
     }
 
@@ -109,7 +108,7 @@ impl Collector {
             return node.is_awake.then(|| if is_due { now } else { began.plus_ms(TIMEOUT_MS) });
         }
         let deadline = node.store.oldest_deadline().filter(|_| node.can_decide() && !node.outage.is_active())?;
-        let at = Timestamp(deadline.plus_ms(self.grace_ms(node, now)).0.next_multiple_of(ROUND_MS));
+        let at = Timestamp(deadline.plus_ms(self.grace_ms(node)).0.next_multiple_of(ROUND_MS));
         let not_before = Some(self.not_before).filter(|at| at.since_ms(now) <= GRACE_MS);
         Some(at.plus_ms(self.suspected_ahead_ms)).max(not_before)
     }
@@ -177,7 +176,7 @@ impl Collector {
         // If the inbox may have dropped frames, one of them could have extended a TTL. Collect only
         // items that expired at least `retention_ms` ago, which leaves repair enough time to
         // recover such frames.
-        let grace_ms = if is_sure { self.grace_ms(node, turn.now) } else { node.config.retention_ms.max(GRACE_MS) };
+        let grace_ms = if is_sure { self.grace_ms(node) } else { node.config.retention_ms.max(GRACE_MS) };
         let round = began.min(turn.now).0.saturating_sub(self.suspected_ahead_ms) / ROUND_MS * ROUND_MS;
         let horizon = Timestamp(round.saturating_sub(grace_ms));
         let has_changed = has_drained && node.store.collect_expired(horizon);

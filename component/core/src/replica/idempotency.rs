@@ -22,7 +22,6 @@ use crate::types::idempotency::IdempotencyKey;
 use crate::types::operation::Operation;
 use crate::types::retries::{self, Retried};
 use crate::values::cell::DataType;
-use crate::wire::formats::Formats;
 
 /// How long a rejection is delayed at most. After that, the client gets a retryable error.
 const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
@@ -172,16 +171,14 @@ impl Idempotency {
     /// [`Self::merge_attempts`].
     pub fn cancel_planned(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
         let keys = std::mem::take(&mut self.duplicated);
-        if node.members.member_lacking(Formats::WITH_IDEMPOTENCY, turn.now).is_none() {
-            keys.iter().for_each(|key| cancel_attempts(node, key, turn));
-        }
+        keys.iter().for_each(|key| cancel_attempts(node, key, turn));
     }
 }
 
 /// Returns the key under which a write is recorded, given the subject of its access token.
-pub fn scoped(node: &Node, key: IdempotencyKey, scope: Option<&str>, now: Timestamp) -> IdempotencyKey {
+pub fn scoped(node: &Node, key: IdempotencyKey, scope: Option<&str>) -> IdempotencyKey {
     match scope {
-        Some(scope) => key.in_scope(scope, &node.store, node.has_older_members(now)),
+        Some(scope) => key.in_scope(scope, &node.store),
         None => key,
     }
 }

@@ -32,7 +32,6 @@ use crate::repair::sharing::Sharing;
 use crate::repair::{Repair, RepairLimits};
 use crate::store::Store;
 use crate::time::{Timestamp, Turn};
-use crate::wire::formats::Formats;
 use barrier::Barrier;
 use broadcast::Broadcast;
 use bucket::LogEnd;
@@ -171,7 +170,6 @@ impl Node {
             Some(earlier) => earlier.join_store(&pre_freeze_store, &DotSet::default()),
             none => *none = Some(Box::new(pre_freeze_store)).filter(|store| !store.is_empty()),
         }
-        self.outage.had_older_members = self.members.member_lacking(Formats::WITH_GENERATIONS, turn.now).is_some();
         self.recent_roots = RecentRoots::default();
         self.members = Members::new(self.config.retention_ms, self.config.skew_ms);
         self.writer.id = None;

@@ -21,7 +21,6 @@ use crate::repair::requests::{OutgoingRepairRequest, RepairPeers};
 use crate::repair::responses::RepairPieceInfo;
 use crate::repair::serve::{ServedRepair, serve};
 use crate::time::Turn;
-use crate::wire::formats::Formats;
 use crate::wire::frame::{FrameBody, REQUEST_AHEAD_MS, RepairQuery, RepairRequest, RepairResponse};
 use crate::wire::packed::PackedCounters;
 use crate::wire::writes::EncodedWrites;
@@ -91,21 +90,20 @@ impl AntiEntropy {
         request: &RepairRequest,
         turn: &mut Turn<'_>,
     ) {
-        let (_, formats) = Formats::of_host(&from.record.host);
-        let ahead_ms = request.clock_ahead_ms(turn.now, formats);
-        if let Some(ahead_ms) = ahead_ms.filter(|_| clock_echo::is_echo(node, request, turn.now)) {
+        let ahead_ms = request.clock_ahead_ms(turn.now);
+        if clock_echo::is_echo(node, request, turn.now) {
             return clock_echo::receive(node, from.name(), ahead_ms, turn);
         }
         // The request's timestamp estimates the sender's clock offset, but a delay in the broker
         // also makes that clock seem behind. Trust the estimate only if the sender's frames have
         // been arriving steadily.
-        let behind_ms = ahead_ms.map_or(0, |ahead_ms| ahead_ms.min(0).unsigned_abs());
+        let behind_ms = ahead_ms.min(0).unsigned_abs();
         let is_fresh = node.members.is_heard_steadily(from.name(), behind_ms, turn.now);
         let is_valid = node.observe_sender(from, DigestFreshness::Transient, turn);
         if !is_valid || node.has_stale_writes(turn.now) || node.has_old_checkpoint() {
             return;
         }
-        if let Some(ahead_ms) = ahead_ms.filter(|_| is_fresh) {
+        if is_fresh {
             node.note_clock(from.name(), ahead_ms, turn.now);
         }
         node.counts.repair_requests_served += 1;
@@ -117,7 +115,7 @@ impl AntiEntropy {
         if matches!(request.query, RepairQuery::All { members: true, .. }) {
             node.send_members(from.name(), &MemberUpdates::All, turn);
         }
-        clock_echo::respond(node, from.name(), request, ahead_ms.unwrap_or(0), turn);
+        clock_echo::respond(node, from.name(), request, ahead_ms, turn);
         if matches!(request.query, RepairQuery::Missed(_) | RepairQuery::FastRepair { .. }) {
             return self.serve_fast_path(node, from, request, turn);
         }

@@ -73,9 +73,7 @@ impl Replica {
                 if share.is_some_and(|share| self.node.store.limited_bytes() as u64 > share) {
                     return Err(RequestError::AboveStoreShare);
                 }
-                let key = call
-                    .idempotency_key
-                    .map(|key| idempotency::scoped(&self.node, key, call.scope.as_deref(), turn.now));
+                let key = call.idempotency_key.map(|key| idempotency::scoped(&self.node, key, call.scope.as_deref()));
                 if let Some(key) = key.as_ref().filter(|_| !Wait::Deletion.is_claimed_by(*claim)) {
                     self.idempotency.admit(&mut self.node, key, (call.broker, *claim), turn.now)?;
                     if key.is_retry && call.broker != BrokerNeed::Optional {
@@ -98,7 +96,7 @@ impl Replica {
                     ReadSelection::All if matches!(options.extent, ReadExtent::PageFrom(_)) => response,
                     ReadSelection::All if options.limit.is_none() => {
                         let keys = [(&*name, data_type)];
-                        tokens::attach(&self.node, response, (call.context, call.after), keys, turn.now)
+                        tokens::attach(&self.node, response, (call.context, call.after), keys)
                     }
                     // Omit the session token, which cannot describe only a part of a value.
                     ReadSelection::All | ReadSelection::Fields(_) | ReadSelection::Summary(_) => response,
@@ -107,7 +105,7 @@ impl Replica {
             CallKind::ReadMany(keys) => {
                 let keys = keys.iter().map(|(name, data_type)| (&**name, *data_type));
                 let response = ApiResponse::read_many(&self.node.store, keys.clone())?.with_etag();
-                tokens::attach(&self.node, response, (call.context, call.after), keys, turn.now)
+                tokens::attach(&self.node, response, (call.context, call.after), keys)
             }
             CallKind::Group(group) => {
                 return Ok(self.run_group(&group, ApiCall { kind: CallKind::Status, ..call }, turn));

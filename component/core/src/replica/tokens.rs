@@ -16,7 +16,6 @@ use crate::time::{Timestamp, Turn};
 use crate::values::cell::DataType;
 use crate::values::payload::dependency;
 use crate::values::payload::expiry::Expiry;
-use crate::wire::formats::Formats;
 
 /// A reserved writer id that marks a session token as shortened. The writes omitted from such a
 /// token are listed in the store instead.
@@ -47,17 +46,14 @@ fn is_past(node: &Node, writer: WriterId, now: Timestamp) -> bool {
     node.store.is_retired(writer) || writer.era().end().plus_ms(span_ms) < now
 }
 
-/// Adds the `dayfly-context` header to a read response, unless some member's version cannot
-/// parse it.
+/// Adds the `dayfly-context` header to a read response.
 pub fn attach<'k>(
     node: &Node,
     mut response: ApiResponse,
     (mut context, after): (SessionToken, Option<SessionToken>),
     keys: impl IntoIterator<Item = (&'k str, DataType)>,
-    now: Timestamp,
 ) -> ApiResponse {
-    if node.members.member_lacking(Formats::WITH_OBSERVED, now).is_none()
-        && after.is_none_or(|after| context.join(&after).is_ok())
+    if after.is_none_or(|after| context.join(&after).is_ok())
         && let Some(token) = observed::token(&node.store, &context, keys)
     {
         response.headers.push(("dayfly-context".into(), token));

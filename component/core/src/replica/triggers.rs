@@ -28,7 +28,6 @@ use crate::values::json;
 use crate::values::payload::request;
 use crate::views::ViewRegistry;
 use crate::views::query::Query;
-use crate::wire::formats::Formats;
 use crate::wire::frame::FrameBody;
 
 /// How long a request to fire a trigger may wait before it is dropped. Other replicas then repeat
@@ -339,7 +338,7 @@ fn write_once(
         record_run(node, name, &done, turn);
         return Ok(());
     }
-    node.check_formats(&mut operations, Formats::WITH_PROGRAMS, turn.now)?;
+    node.prepare(&mut operations, turn.now)?;
     // Add the record of this firing last. Writing it disables the store's size limit for the rest
     // of the transaction, and the trigger's own writes must respect that limit.
     operations.push(record(name, &done));

@@ -5,13 +5,12 @@ use std::rc::Rc;
 use super::node::Node;
 use crate::api::{ApiResponse, NamesPage};
 use crate::error::RequestError;
-use crate::time::{Timestamp, Turn};
+use crate::time::Turn;
 use crate::types::catalog;
 use crate::values::catalog::SystemCatalog;
 use crate::values::json;
 use crate::views::ViewRegistry;
 use crate::views::query::Query;
-use crate::wire::formats::Formats;
 
 pub fn read(
     node: &Node,
@@ -43,11 +42,8 @@ pub fn list(node: &Node, views: &ViewRegistry, page: &NamesPage) -> ApiResponse 
     ApiResponse::name_page("views", names, view, page)
 }
 
-/// Validates a definition together with the views that it builds on, and checks that every member
-/// can parse it.
-pub fn check(node: &Node, name: &str, text: &str, now: Timestamp) -> Result<(), RequestError> {
+/// Validates a definition together with the views that it builds on.
+pub fn check(node: &Node, name: &str, text: &str) -> Result<(), RequestError> {
     let view = |name: &str| catalog::read(&node.store, SystemCatalog::Views, name);
-    let query = Query::of_view(name, &|other| if other == name { Some(text) } else { view(other) })?;
-    let lacking = node.members.member_lacking(Formats::WITH_VIEW_ORDER, now).filter(|_| query.has_order());
-    lacking.map_or(Ok(()), |member| Err(RequestError::NeedsUpgrade(member.to_owned())))
+    Query::of_view(name, &|other| if other == name { Some(text) } else { view(other) }).map(drop)
 }

@@ -7,8 +7,8 @@
 //!
 //! A baseline must not apply if the writer's total was removed after the read and restarted from
 //! zero. A writer that restarts therefore first writes a *restart marker*: a total of 0 that
-//! remains stored alongside its later totals. Older versions ignore the marker, since only a
-//! writer's newest total counts.
+//! remains stored alongside its later totals. The marker adds nothing, since only a writer's newest
+//! total counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,6 @@
 //! The write operations. `parser` reads them from JSON, and `formats` determines which members can
 //! decode their entries.
 
-mod formats;
 mod parser;
 
 use std::collections::BTreeSet;

@@ -98,15 +98,6 @@ impl Query {
         Ok(resolved)
     }
 
-    /// Returns whether any step has the option `order`.
-    pub fn has_order(&self) -> bool {
-        self.steps.iter().any(|step| match step {
-            QueryStep::Top(.., order) => order.is_some(),
-            QueryStep::Combine(_, other) => other.has_order(),
-            QueryStep::Row(_) | QueryStep::Distinct | QueryStep::Aggregate { .. } => false,
-        })
-    }
-
     /// Returns the final aggregate function if the result is a single value, or `None` if it is an
     /// array.
     pub fn function(&self) -> Option<AggregateFunction> {

@@ -1,64 +1,40 @@
-//! Feature versions, which identify the data that a replica can decode.
+//! Member formats, with which a replica announces the rules that it follows.
 //!
-//! Each replica gossips a *host string* that names its platform, such as `native`. The oldest
-//! builds drop any frame with unknown content, even a new membership field, but they relay this
-//! string unchanged. The version is therefore announced as a suffix, as in `native+7`. A string
-//! without a suffix comes from one of those builds.
+//! Each replica gossips a *host string* that names its platform. Its format is a suffix of that
+//! string, as in `native+8`, so that a new format needs no new wire version.
 
-/// The version of the features that a replica can decode. Each version includes the features of all
-/// earlier ones.
-///
-/// Releases announce 0, 5 or 7, and stored data also has members of versions 2 and 6. A feature
-/// that first appeared between two of these requires the later one.
+/// A member format. Stored member records can have any earlier format, and 0 if they have no
+/// suffix.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Formats(u8);
 
-/// The maximum length in bytes of a platform name with its version suffix, such as `native+7`.
+/// The maximum length in bytes of a platform name with its suffix, such as `native+8`.
 const HOST_MAX_BYTES: usize = 32;
-/// An extra version suffix, as in `native+7+3`, added by a replica that has disabled folding. Older
-/// builds read only the last suffix, so they assume version 3, which does not support folding.
+/// An extra suffix, as in `native+8+3`, with which a replica stops the cluster from folding.
 const HOLDS_FOLDING: &str = "+3";
 
 impl Formats {
-    /// Adds TTLs and write-once registers.
-    pub const WITH_EXPIRY: Self = Self(2);
-    /// The same version adds baselines and the `dayfly-observed` header.
-    pub const WITH_OBSERVED: Self = Self::WITH_EXPIRY;
-    /// Adds views, triggers, and the types `bcounter`, `lexcounter`, `twopset` and `pair`.
-    pub const WITH_PROGRAMS: Self = Self(5);
-    /// The same version adds the `idempotency-key` header and repeat entries.
-    pub const WITH_IDEMPOTENCY: Self = Self::WITH_PROGRAMS;
-    /// The same version adds folding, transfers of writer ids and shortened session tokens.
-    pub const WITH_FOLDING: Self = Self::WITH_PROGRAMS;
-    /// Adds a TTL encoding that distinguishes an expired item from its later re-creation, and
-    /// separate idempotency keys for each access token subject.
-    pub const WITH_GENERATIONS: Self = Self(6);
-    /// Adds the `expire` operation, `ttl_if_none`, and TTLs of whole sets, maps and pairs.
-    pub const WITH_KEY_TTLS: Self = Self(7);
-    /// The same version adds the option `order` in view definitions.
-    pub const WITH_VIEW_ORDER: Self = Self::WITH_KEY_TTLS;
-    /// The feature version of this build.
-    pub const OWN: Self = Self::WITH_KEY_TTLS;
+    /// The format of 0.3.0, and of the releases back to 0.1.1.
+    pub const PREVIOUS: Self = Self(7);
+    /// The format of this build. Its entries are those of [`Self::PREVIOUS`].
+    pub const OWN: Self = Self(8);
 
-    /// Appends this version to the platform name `host`, as in `native+7`. Returns `host` unchanged
+    /// Appends this format to the platform name `host`, as in `native+8`. Returns `host` unchanged
     /// if the result would be too long.
     pub fn tag_host(self, host: &str, holds_folding: bool) -> String {
         let tagged = format!("{host}+{}{}", self.0, if holds_folding { HOLDS_FOLDING } else { "" });
         if tagged.len() <= HOST_MAX_BYTES { tagged } else { host.to_owned() }
     }
 
-    /// Returns whether the replica that announced `tagged` (such as `native+7`) supports folding
-    /// and has not disabled it.
-    pub fn allows_folding(tagged: &str) -> bool {
-        Self::split_suffix(tagged).is_some_and(|(_, formats)| formats >= Self::WITH_FOLDING)
+    /// Returns whether the replica that announced `tagged` has disabled folding.
+    pub fn holds_folding(tagged: &str) -> bool {
+        tagged.ends_with(HOLDS_FOLDING)
     }
 
-    /// Splits a string built by [`Self::tag_host`], such as `native+7`, into the platform name and
-    /// the feature version.
+    /// Splits a string built by [`Self::tag_host`] into the platform name and the format.
     pub fn of_host(tagged: &str) -> (&str, Self) {
-        let holding = tagged.strip_suffix(HOLDS_FOLDING).and_then(Self::split_suffix);
-        let holding = holding.filter(|(_, formats)| *formats >= Self::WITH_PROGRAMS);
-        holding.or_else(|| Self::split_suffix(tagged)).unwrap_or((tagged, Self::default()))
+        let tagged = tagged.strip_suffix(HOLDS_FOLDING).unwrap_or(tagged);
+        Self::split_suffix(tagged).unwrap_or((tagged, Self::default()))
     }
 
     fn split_suffix(tagged: &str) -> Option<(&str, Self)> {
@@ -74,13 +50,10 @@ mod tests {
 
     #[test]
     fn format_round_trips_through_host_string() {
-        assert_eq!(Formats::OWN.tag_host("native", false), "native+7");
+        assert_eq!(Formats::OWN.tag_host("native", false), "native+8");
         let holding = Formats::OWN.tag_host("native", true);
         assert_eq!(Formats::of_host(&holding), ("native", Formats::OWN));
-        assert_eq!(
-            [&*holding, "native+3", "native+5", "native+7"].map(Formats::allows_folding),
-            [false, false, true, true]
-        );
+        assert_eq!([&*holding, "native+7+3", "native+7"].map(Formats::holds_folding), [true, true, false]);
         for host in ["", "native", "a+b", &"x".repeat(30)] {
             assert_eq!(Formats::of_host(&Formats::OWN.tag_host(host, false)), (host, Formats::OWN));
             assert_eq!(Formats::of_host(host), (host, Formats::default()));

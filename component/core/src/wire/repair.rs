@@ -9,17 +9,11 @@ use crate::structures::sketch::Sketch;
 use crate::time::Timestamp;
 use crate::wire::chunk::{Chunk, read_dot_set, write_dots};
 use crate::wire::compact::CompactDelta;
-use crate::wire::formats::Formats;
 use crate::wire::short_dots::{ShortDotLayout, ShortDots};
 
-/// The offset that a requester adds to the current time to compute a request's `until_ms`. Older
-/// versions treat that field as a deadline and ignore late requests. An offset of one day makes
-/// them respond even if their clock is ahead.
+/// The offset that a requester adds to the current time to compute a request's `until_ms`. The
+/// responder subtracts it to read the requester's clock.
 pub const REQUEST_AHEAD_MS: u64 = 24 * 3_600_000;
-/// An `until_ms` within this distance of the current time may come from an older version, which
-/// adds at most 16 s instead of `REQUEST_AHEAD_MS`. Using such a value to measure clock skew would
-/// make the sender seem a day behind.
-const LEGACY_AHEAD_MAX_MS: u64 = 600_000;
 
 /// A repair request. The responder keeps no state for it.
 #[derive(Clone, Debug, PartialEq)]
@@ -64,8 +58,7 @@ pub enum RepairQuery {
     /// Requests the entries at the listed dots, which are gaps in the requester's causal context.
     /// This is a fast path that succeeds only if the requester lacks nothing else.
     ///
-    /// Older versions drop fast-path requests as malformed. After a timeout, the requester retries
-    /// with [`Self::Sketched`].
+    /// After a timeout, the requester retries with [`Self::Sketched`].
     Missed(ShortDots),
     /// Fast path for a requester that has no gaps in its causal context and lacks only a few
     /// entries. The responder finds them from a sketch of the requester's dots, with writer ids
@@ -140,20 +133,9 @@ pub struct Description {
 impl RepairRequest {
     /// Returns how many milliseconds the sender's clock is ahead of ours, or a negative number if
     /// it is behind. The result is too low by the time that the request spent in transit.
-    ///
-    /// Returns `None` if the sender's version is too old to report its clock. `formats` is the
-    /// feature version that the sender announced.
-    pub fn clock_ahead_ms(&self, now: Timestamp, formats: Formats) -> Option<i64> {
-        let until = Timestamp(self.until_ms);
-        let is_near = until.since_ms(now).max(now.since_ms(until)) <= LEGACY_AHEAD_MAX_MS;
-        // Old versions set `until_ms` close to the current time. Current versions add a day, so
-        // they send such a value only if their clock is a day behind. Use the sender's feature
-        // version to distinguish the two cases.
-        if is_near && formats < Formats::WITH_EXPIRY {
-            return None;
-        }
+    pub fn clock_ahead_ms(&self, now: Timestamp) -> i64 {
         let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-        Some(signed(self.until_ms).saturating_sub(signed(now.plus_ms(REQUEST_AHEAD_MS).0)))
+        signed(self.until_ms).saturating_sub(signed(now.plus_ms(REQUEST_AHEAD_MS).0))
     }
 
     pub(super) fn write(&self, out: &mut ByteWriter) {

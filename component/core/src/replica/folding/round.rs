@@ -83,7 +83,7 @@ impl FoldRound<'_> {
     /// Returns whether to propose folding: some writers that made client writes are not folded yet,
     /// and the last proposal is at least `round_ms` old.
     pub fn is_proposal_due(self) -> bool {
-        let (fold_state, FoldTiming { round_ms, age_ms, .. }) = (self.store.fold_state(), self.timing);
+        let (fold_state, round_ms) = (self.store.fold_state(), self.timing.round_ms);
         let mut writers =
             self.store.writer_ids().filter(|it| !it.is_for_folding() && time_of_rank(it.rank()) <= self.now);
         if fold_state.closed > 0 {
@@ -91,11 +91,7 @@ impl FoldRound<'_> {
             return is_time
                 && writers.any(|writer| writer.rank() >= fold_state.progress.until || self.is_empty(writer));
         }
-        // Older versions cannot decode folding records, so delay the first proposal until this
-        // version has run for at least `age_ms`.
-        let is_old = |at| self.now.since_ms(at) >= age_ms;
-        let has_run = is_old(self.since) || self.store.writer_ids().any(|it| it.is_dated() && is_old(it.created_at()));
-        has_run && writers.map(WriterId::rank).min().is_some_and(|oldest| oldest < self.horizon())
+        writers.map(WriterId::rank).min().is_some_and(|oldest| oldest < self.horizon())
     }
 
     /// Returns the start of a recent period in which no writer id was created, if there is one.

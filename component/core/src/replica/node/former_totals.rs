@@ -86,13 +86,6 @@ impl FormerTotals {
         }
     }
 
-    /// Subtracts `amount` from a counter's remembered former totals. Called after the writer has
-    /// subtracted that deleted amount from its current total.
-    pub fn subtract(&mut self, counter: &Cell, amount: i128) {
-        let totals = self.totals.iter_mut().filter(|((_, cell), _)| cell == counter).flat_map(|(_, totals)| totals);
-        totals.for_each(|(_, total)| *total -= amount);
-    }
-
     fn forget_older_half(&mut self) {
         self.count = 0;
         for (_, totals) in self.totals.iter_mut() {

@@ -36,8 +36,7 @@ pub fn combiner_probe(random: u64) -> u64 {
     random & !IS_RESPONSE | IS_VERIFIED
 }
 
-/// Returns the combiner's response to a probe. An older version, which does not wait for its
-/// broadcast, responds with another number.
+/// Returns the combiner's response to a probe.
 pub fn combiner_response(probe: u64) -> u64 {
     !probe
 }

@@ -23,8 +23,6 @@ pub struct BrokerOutage {
     long_ended: Option<Timestamp>,
     /// The same time, which is kept after the replica has recovered.
     pub rejoined_at: Timestamp,
-    /// Whether a member ran an older version when this replica was last connected to the cluster.
-    pub had_older_members: bool,
 }
 
 /// How far the replica has recovered from broker outages, determined when a publish succeeds.

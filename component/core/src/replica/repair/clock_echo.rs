@@ -3,7 +3,7 @@
 //! Every repair request carries its send time. If that is in the future, the receiver sends back an
 //! *echo*: an empty request, with that time as its session id. The requester thus learns the peer's
 //! time together with the round trip, which bounds the error. An empty request with session 0 asks
-//! for an echo. Older versions just serve both.
+//! for an echo.
 
 use super::send_request;
 use crate::effect::Route;
