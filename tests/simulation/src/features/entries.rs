@@ -9,6 +9,7 @@ use dayfly_core::dot::Dot;
 use dayfly_core::payload::baseline::Baseline;
 use dayfly_core::payload::expiry::{Cover, ExpiryPayload};
 use dayfly_core::payload::fold::Fold;
+use dayfly_core::payload::listed::Listed;
 use dayfly_core::payload::total;
 use dayfly_core::store::Store;
 use dayfly_core::time::Timestamp;
@@ -81,8 +82,10 @@ impl FeatureScenario<'_> {
                     let span = span.as_deref().unwrap_or("plain");
                     format!("statement {span} until {deadline} set at {}", time(expiry.stamp.time()))
                 }
-                ExpiryPayload::Cover(Cover { time: at, is_weak, dots, .. }) => {
-                    let dots: Vec<String> = dots.into_iter().map(|dot| self.describe_dot(dot)).collect();
+                ExpiryPayload::Cover(Cover { time: at, is_weak, listed, .. }) => {
+                    let describe =
+                        |it: Listed| it.value().map_or_else(|| format!("{it:?}"), |dot| self.describe_dot(dot));
+                    let dots: Vec<String> = listed.into_iter().map(describe).collect();
                     format!("{}cover at {} of {}", if is_weak { "weak " } else { "" }, time(at), dots.join(","))
                 }
             },

@@ -1,13 +1,14 @@
 //! Adds a free value to the generation of a first TTL that it has raced with (rule 8).
 
 use super::Ttls;
-use super::entries::{CoverEntry, Deadline, generation_name, is_generation_name};
+use super::entries::{CoverEntry, Deadline};
 use super::value::TimedValue;
 use crate::ids::dot::Dot;
 use crate::store::Store;
 use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{Cover, LifetimeSpan};
+use crate::values::payload::listed::Listed;
 
 impl TimedValue {
     fn was_put_in(&self, born: Timestamp) -> bool {
@@ -35,9 +36,9 @@ impl Ttls {
         // The cover names its generation only by a time, which must select this one.
         let now = born.max(store.now());
         let time = if self.generation(now).is_some_and(|selected| selected.dot == ttl.dot) { now } else { born };
-        let dots: Vec<Dot> = free.iter().map(|value| value.dot).collect();
-        let cover = Cover { time, review_at: ttl.expiry.at, is_weak: true, dots };
-        (!cover.dots.is_empty() && ttl.outlasts(time)).then_some(cover)
+        let listed = free.iter().map(|value| Listed::Value(value.dot)).collect();
+        let cover = Cover { time, review_at: ttl.expiry.at, is_weak: true, listed };
+        (!cover.listed.is_empty() && ttl.outlasts(time)).then_some(cover)
     }
 
     fn may_capture(&self, store: &Store, cell: &Cell, ttl: &Deadline) -> bool {
@@ -51,8 +52,8 @@ impl Ttls {
 
     /// Returns whether a cover of the generation `born` lists `value`, or an earlier total of it.
     fn lists(&self, store: &Store, born: Timestamp, value: &TimedValue) -> bool {
-        let total = counter_of(store, value).map(|cell| total_name(cell, value.dot));
-        let covers = [value.dot].into_iter().chain(total).flat_map(|dot| self.covers_of(dot));
+        let totals = counter_of(store, value).map(|cell| Listed::totals(cell, value.dot.writer));
+        let covers = self.covers_of(value.dot).chain(totals.into_iter().flat_map(|name| self.covers_listing(name)));
         covers.chain(self.covers_of_generation(value)).any(|entry| entry.cover.time == born)
     }
 
@@ -72,17 +73,19 @@ impl Ttls {
     }
 
     fn lists_remaining_value(&self, store: &Store, cell: &Cell, cover: &Cover) -> bool {
-        let mut values = cover.dots.iter().filter(|dot| !is_generation_name(**dot));
+        let mut values = cover.values();
         if self.leaf.is_counter() {
             // A total lives on in its writer's later totals, until a deletion.
-            let generation = cover.dots.iter().find(|dot| is_generation_name(**dot)).map_or(0, |name| name.seq.0);
-            let cell = cell.in_generation(generation);
+            let cell = match cover.listed.first() {
+                Some(Listed::Generation(start)) => cell.in_generation(start.0),
+                _ => cell.in_generation(0),
+            };
             values.any(|total| total.seq.0 > store.deleted_up_to(&cell, total.writer))
         } else if self.is_key {
             let has_value = self.visible().any(|value| value.was_put_in(cover.time));
-            values.any(|listed| has_value || self.has_later_total(store, cover, *listed))
+            values.any(|listed| has_value || self.has_later_total(store, cover, listed))
         } else {
-            values.any(|dot| store.is_live(*dot))
+            values.any(|dot| store.is_live(dot))
         }
     }
 
@@ -91,15 +94,15 @@ impl Ttls {
         let later = self.values.iter().filter(|value| value.dot.writer == listed.writer && value.dot > listed);
         let mut named = later
             .filter_map(|value| counter_of(store, value))
-            .filter(|it| cover.dots.contains(&total_name(it, listed)));
+            .filter(|it| cover.listed.contains(&Listed::totals(it, listed.writer)));
         named.any(|cell| listed.seq.0 > store.deleted_up_to(cell, listed.writer))
     }
 
     /// Returns the names of a whole key's free totals. A first TTL lists them, because
     /// concurrent increments may replace all the totals that it was set on.
-    pub fn free_counters(&self, store: &Store) -> impl Iterator<Item = Dot> {
+    pub fn free_counters(&self, store: &Store) -> impl Iterator<Item = Listed> {
         let free = self.visible().filter(|value| self.is_key && value.is_free());
-        free.filter_map(|value| Some(total_name(counter_of(store, value)?, value.dot)))
+        free.filter_map(|value| Some(Listed::totals(counter_of(store, value)?, value.dot.writer)))
     }
 
     /// Ignores the captures of a generation that has lost the values that requests put in it. A
@@ -124,10 +127,4 @@ impl Ttls {
 /// Returns the cell of `value` if it is a counter total.
 fn counter_of<'s>(store: &'s Store, value: &TimedValue) -> Option<&'s Cell> {
     store.entry_of(value.dot).map(|entry| store.cell_of(entry)).filter(|cell| cell.leaf.is_counter())
-}
-
-/// Returns the dot under which a cover names the totals of one writer in a counter cell. It lies
-/// below the names of generations.
-fn total_name(cell: &Cell, total: Dot) -> Dot {
-    generation_name(Timestamp(u64::from(cell.hash() ^ total.writer.0 as u32) + 1))
 }

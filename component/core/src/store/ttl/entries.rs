@@ -4,12 +4,13 @@ use std::cmp::Reverse;
 use std::ops::RangeInclusive;
 
 use super::{Ttls, earlier};
-use crate::ids::dot::{Dot, Seq, WriterId};
+use crate::ids::dot::Dot;
 use crate::ids::intervals::DotSet;
 use crate::store::Store;
 use crate::time::Timestamp;
 use crate::values::cell::Cell;
 use crate::values::payload::expiry::{Cover, Expiry, ExpiryPayload, LifetimeSpan, is_conditional};
+use crate::values::payload::listed::Listed;
 
 /// An entry that holds a deadline.
 #[derive(Clone, Copy, Debug)]
@@ -34,21 +35,12 @@ pub(super) struct CoverEntry {
     pub(super) cover: Cover,
 }
 
-/// A dot that a cover lists.
+/// One of the things that a cover lists.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ListedDot {
-    pub(super) dot: Dot,
+pub(super) struct Listing {
+    pub(super) listed: Listed,
     /// The index in `Ttls::covers`.
     pub(super) cover: usize,
-}
-
-/// Returns the dot under which a cover lists a whole generation. No real writer has the id 0.
-pub(super) fn generation_name(born: Timestamp) -> Dot {
-    Dot { writer: WriterId(0), seq: Seq(born.0) }
-}
-
-pub(super) fn is_generation_name(dot: Dot) -> bool {
-    dot.writer == WriterId(0)
 }
 
 impl Deadline {
@@ -97,7 +89,7 @@ impl Ttls {
                 }),
                 ExpiryPayload::Cover(cover) => {
                     if is_key || !cover.is_marker() {
-                        listed.extend(cover.dots.iter().map(|dot| ListedDot { dot: *dot, cover: covers.len() }));
+                        listed.extend(cover.listed.iter().map(|it| Listing { listed: *it, cover: covers.len() }));
                     }
                     covers.push(CoverEntry { dot, cover });
                 }
@@ -134,19 +126,27 @@ impl Ttls {
         of_writer.filter(|deadline| deadline.follows_write)
     }
 
-    /// Iterates over the covers of `dot`. In a whole key, a listed dot also stands for the earlier
-    /// values that have the same deadline.
+    /// Iterates over the covers of the value `dot`. In a whole key, a listed value also stands for
+    /// its writer's earlier values that have the same deadline.
     pub(super) fn covers_of(&self, dot: Dot) -> impl Iterator<Item = &CoverEntry> {
-        let includes_earlier = self.is_key && !is_generation_name(dot);
-        let may_stand_for_it =
-            move |listed: &&ListedDot| listed.dot == dot || (includes_earlier && listed.dot.writer == dot.writer);
-        let stands_for_it = move |listed: &&ListedDot| {
-            listed.dot == dot
-                || self.covers[listed.cover].dot.writer.merges_ttls()
-                || self.own_deadline(dot).is_none_or(|own| listed.dot <= own.dot)
+        let later = self.listings_from(Listed::Value(dot)).map_while(|(listed, entry)| Some((listed.value()?, entry)));
+        let candidates = later.take_while(move |(it, _)| *it == dot || (self.is_key && it.writer == dot.writer));
+        let stands_for_it = move |(listed, entry): &(Dot, &CoverEntry)| {
+            *listed == dot
+                || entry.dot.writer.merges_ttls()
+                || self.own_deadline(dot).is_none_or(|own| *listed <= own.dot)
         };
-        let later = &self.listed[self.listed.partition_point(|listed| listed.dot < dot)..];
-        later.iter().take_while(may_stand_for_it).filter(stands_for_it).map(|listed| &self.covers[listed.cover])
+        candidates.filter(stands_for_it).map(|(_, entry)| entry)
+    }
+
+    /// Iterates over the covers that list exactly `name`.
+    pub(super) fn covers_listing(&self, name: Listed) -> impl Iterator<Item = &CoverEntry> {
+        self.listings_from(name).take_while(move |(listed, _)| listed.cmp(&name).is_eq()).map(|(_, entry)| entry)
+    }
+
+    fn listings_from(&self, first: Listed) -> impl Iterator<Item = (Listed, &CoverEntry)> {
+        let later = &self.listed[self.listed.partition_point(|it| it.listed < first)..];
+        later.iter().map(|it| (it.listed, &self.covers[it.cover]))
     }
 
     /// In a whole key, returns the sequence numbers around `value` that no deadline or cover
@@ -155,9 +155,9 @@ impl Ttls {
         let (deadlines_before, deadlines_after) =
             self.deadlines.split_at(self.deadlines.partition_point(|deadline| deadline.dot < value));
         let (listed_before, listed_after) =
-            self.listed.split_at(self.listed.partition_point(|listed| listed.dot < value));
-        let own_numbers = |deadline: Option<&Deadline>, listed: Option<&ListedDot>| {
-            let dots = deadline.map(|deadline| deadline.dot).into_iter().chain(listed.map(|listed| listed.dot));
+            self.listed.split_at(self.listed.partition_point(|it| it.listed < Listed::Value(value)));
+        let own_numbers = |deadline: Option<&Deadline>, listed: Option<&Listing>| {
+            let dots = deadline.map(|deadline| deadline.dot).into_iter().chain(listed.and_then(|it| it.listed.value()));
             dots.filter(|dot| dot.writer == value.writer).map(|dot| dot.seq.0)
         };
         let first = own_numbers(deadlines_before.last(), listed_before.last()).max().unwrap_or(0) + 1;

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use super::entries::{CoverEntry, Deadline, is_generation_name};
+use super::entries::{CoverEntry, Deadline};
 use super::{GRACE_MS, TimedValue, Ttls};
 use crate::ids::dot::{Dot, Seq};
 use crate::store::Store;
 use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{Cover, LifetimeSpan};
+use crate::values::payload::listed::Listed;
 
 /// The minimum time after a deadline before a peer may remove the expired entries: `GRACE_MS` minus
 /// a margin for clock skew.
@@ -80,19 +81,17 @@ impl Ttls {
         }
         let always_writes = matches!(self.leaf, LwwRegister | MvRegister | EwFlag | DwFlag | OrSet | RwSet);
         let follows_value = always_writes && self.deadlines.iter().any(|it| it.dot == dot && it.follows_write);
-        let listed = self.covers.iter().filter(|entry| entry.dot == dot).flat_map(|entry| &entry.cover.dots);
+        let listed = self.covers.iter().filter(|entry| entry.dot == dot).flat_map(|entry| &entry.cover.listed);
         let written = follows_value.then(|| Dot { seq: Seq(dot.seq.0 - 1), ..dot });
-        listed.copied().filter(|listed| !is_generation_name(*listed)).chain(written).collect()
+        listed.filter_map(|listed| listed.value()).chain(written).collect()
     }
 
     /// Iterates over the entries that stand for values which may still arrive.
     pub(in crate::store) fn awaiting(&self, store: &Store) -> impl Iterator<Item = TtlEntry> {
-        let is_missing = |dot: &Dot| !is_generation_name(*dot) && !store.has_all_up_to(*dot);
-        let deadlines = self
-            .deadlines
-            .iter()
-            .filter(move |own| own.follows_write && is_missing(&own.dot) && !self.is_repeated(own));
-        let covers = self.covers.iter().filter(move |entry| entry.cover.dots.iter().any(is_missing));
+        let is_missing = |dot: Dot| !store.has_all_up_to(dot);
+        let deadlines =
+            self.deadlines.iter().filter(move |own| own.follows_write && is_missing(own.dot) && !self.is_repeated(own));
+        let covers = self.covers.iter().filter(move |entry| entry.cover.values().any(is_missing));
         deadlines.map(TtlEntry::from).chain(covers.map(TtlEntry::from))
     }
 
@@ -133,8 +132,13 @@ impl Ttls {
             let is_in = |deadline: Option<Deadline>| deadline.is_some_and(|deadline| deadline.span.born == born);
             self.values.iter().any(|value| value.home == Some(born) || is_in(value.ttl) || is_in(value.own))
         };
-        let is_empty_generation = |name: &Dot| is_generation_name(*name) && !has_value(Timestamp(name.seq.0));
-        let listing = self.covers.iter().filter(|entry| entry.cover.dots.iter().any(is_empty_generation));
+        let may_be_missing = |listed: &Listed| match *listed {
+            Listed::Value(_) => false,
+            Listed::Generation(start) => !has_value(start),
+            // A hash does not show whether its totals are here.
+            Listed::Totals(_) => true,
+        };
+        let listing = self.covers.iter().filter(|entry| entry.cover.listed.iter().any(may_be_missing));
         let mut entries: Vec<Dot> = listing.map(|entry| entry.dot).collect();
         for ttl in self.generations.iter().filter(|ttl| !ttl.expiry.is_unbounded()) {
             let LifetimeSpan { born, written } = ttl.span;

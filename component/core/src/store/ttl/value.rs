@@ -1,9 +1,10 @@
 //! Finds the generation of one value, and the TTL that applies to it.
 
 use super::Ttls;
-use super::entries::{CoverEntry, Deadline, generation_name};
+use super::entries::{CoverEntry, Deadline};
 use crate::ids::dot::Dot;
 use crate::time::Timestamp;
+use crate::values::payload::listed::Listed;
 
 /// One value of an item. In a whole key, the consecutive values of a writer that expire together.
 #[derive(Clone, Copy, Debug)]
@@ -134,6 +135,6 @@ impl Ttls {
         value: &TimedValue,
     ) -> impl Iterator<Item = &'t CoverEntry> + use<'t> {
         let starts = value.home.into_iter().chain(value.cell_start());
-        starts.flat_map(|start| self.covers_of(generation_name(start)))
+        starts.flat_map(|start| self.covers_listing(Listed::Generation(start)))
     }
 }
