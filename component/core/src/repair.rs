@@ -27,7 +27,7 @@ pub mod sharing;
 mod tests;
 mod transfer_time;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use crate::effect::Receipt;
 use crate::repair::divergence::DivergenceTracker;
@@ -53,8 +53,6 @@ const DRAIN_MS: u64 = 250;
 /// peers have read all such frames. Only then does an equal digest suggest that bootstrap missed
 /// nothing.
 const BEHIND_MS: u64 = 10_000;
-/// The maximum number of peers remembered as not supporting fast-path repair.
-const LEGACY_PEERS_MAX: usize = 64;
 /// The delay between receiving a frame from a peer and retrying a repair request to that peer that
 /// had timed out.
 const RETRY_MS: u64 = 500;
@@ -88,9 +86,6 @@ pub struct Repair {
     unresponsive: Vec<String>,
     /// Whether a peer has timed out since a divergent one was last chosen.
     has_met_silence: bool,
-    /// The peers that responded only to the full form of a request, because their version lacks
-    /// fast-path repair. Holds at most [`LEGACY_PEERS_MAX`].
-    legacy_peers: BTreeSet<String>,
     /// Whether to prompt the combiner to send its digest. Set when digests differ but there is no
     /// single peer to repair from.
     wants_combiner_root: bool,

@@ -7,7 +7,7 @@ use dayfly_core::cell::DataType;
 use dayfly_core::digest::Digest;
 use dayfly_core::dot::Era;
 use dayfly_core::effect::Route;
-use dayfly_core::frame::{Frame, FrameBody, RepairQuery, RepairRequest};
+use dayfly_core::frame::{Frame, FrameBody, REQUEST_AHEAD_MS, RepairQuery, RepairRequest};
 use dayfly_core::member::MemberRecord;
 use dayfly_core::snapshot::LogGrowth;
 use dayfly_core::store::DotRanges;
@@ -255,7 +255,8 @@ fn pending_write_is_published_before_a_repair_response() {
     count(&mut cluster, first);
     cluster.start_capture();
     let want = RepairQuery::All { ranges: DotRanges::all(), members: false };
-    let request = RepairRequest { session: 1, budget_bytes: 65_536, until_ms: cluster.now + 1_000, query: want };
+    let request =
+        RepairRequest { session: 1, budget_bytes: 65_536, until_ms: cluster.now + REQUEST_AHEAD_MS, query: want };
     let requester = cluster.node(second);
     let frame = Frame {
         era: Era(0),

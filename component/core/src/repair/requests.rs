@@ -139,7 +139,7 @@ impl Repair {
                 session.timeout_ms = (session.timeout_ms * 2).min(TIMEOUT_MAX_MS);
             }
             if session.tries > 0 && matches!(session.form, RepairRequestForm::FastPath(_)) {
-                session.form = RepairRequestForm::Fallback;
+                session.form = RepairRequestForm::Full;
             }
             session.tries += 1;
             // Shorten the timeout so that the first request is retried before the bootstrap search
@@ -225,7 +225,7 @@ impl Repair {
             // differences in the unlisted ones. Send an exact description of the state instead.
             self.describe(&peer, store);
         } else {
-            let is_fast_path = self.complete && !self.legacy_peers.contains(&peer);
+            let is_fast_path = self.complete;
             self.open(RepairKind::Sketch, DotRanges::all(), Some(peer), turn);
             if let Some(session) = self.sessions.last_mut().filter(|_| is_fast_path) {
                 session.form = RepairRequestForm::FastPath(Vec::new());
@@ -255,7 +255,7 @@ impl Repair {
     pub fn fast_path_dots(&self, session: u64) -> Option<Vec<Dot>> {
         self.sessions.iter().find(|open| open.request_id() == session).and_then(|open| match &open.form {
             RepairRequestForm::FastPath(dots) => Some(dots.clone()),
-            RepairRequestForm::Fallback | RepairRequestForm::Full => None,
+            RepairRequestForm::Full => None,
         })
     }
 
@@ -267,10 +267,5 @@ impl Repair {
             session.tries = 0;
             session.retry_at = now;
         }
-    }
-
-    /// Records that a peer supports fast-path repair.
-    pub fn note_fast_path_support(&mut self, peer: &str) {
-        self.legacy_peers.remove(peer);
     }
 }

@@ -3,8 +3,8 @@
 use crate::ids::digest::Digest;
 use crate::ids::dot::Dot;
 use crate::repair::holdback::{ReleasedRemovals, Removals};
-use crate::repair::session::{self, RepairKind, RepairRequestForm};
-use crate::repair::{INITIAL_TIMEOUT_MS, LEGACY_PEERS_MAX, Repair};
+use crate::repair::session::{self, RepairKind};
+use crate::repair::{INITIAL_TIMEOUT_MS, Repair};
 use crate::store::{DotRange, DotRanges, Store};
 use crate::time::Turn;
 use crate::wire::frame::RepairResponse;
@@ -111,9 +111,6 @@ impl Repair {
             return Some((info.from.to_owned(), info.root));
         }
         let session = &mut self.sessions[at];
-        if session.form == RepairRequestForm::Fallback && self.legacy_peers.len() < LEGACY_PEERS_MAX {
-            self.legacy_peers.insert(info.from.to_owned());
-        }
         session.useful |= info.changed;
         let source = (info.from.to_owned(), info.root);
         session.source = Some(source).filter(|source| !session.is_begun || session.source.as_ref() == Some(source));

@@ -34,9 +34,6 @@ pub(super) enum RepairRequestForm {
     /// The compact repair request for nearly equal states. Holds the requested dots, since the
     /// response refers to them by index.
     FastPath(Vec<Dot>),
-    /// The full repair request, sent because the compact one timed out. The peer may run a version
-    /// that cannot decode the compact form.
-    Fallback,
     Full,
 }
 

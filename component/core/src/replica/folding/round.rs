@@ -83,7 +83,7 @@ impl FoldRound<'_> {
     /// Returns whether to propose folding: some writers that made client writes are not folded yet,
     /// and the last proposal is at least `round_ms` old.
     pub fn is_proposal_due(self) -> bool {
-        let (fold_state, round_ms) = (self.store.fold_state(), self.timing.round_ms);
+        let (fold_state, FoldTiming { round_ms, age_ms, .. }) = (self.store.fold_state(), self.timing);
         let mut writers =
             self.store.writer_ids().filter(|it| !it.is_for_folding() && time_of_rank(it.rank()) <= self.now);
         if fold_state.closed > 0 {
@@ -91,7 +91,11 @@ impl FoldRound<'_> {
             return is_time
                 && writers.any(|writer| writer.rank() >= fold_state.progress.until || self.is_empty(writer));
         }
-        writers.map(WriterId::rank).min().is_some_and(|oldest| oldest < self.horizon())
+        // An undated id in stored data counts from the start of its hour, so it may be younger than
+        // it looks. Wait until it has certainly reached `age_ms`.
+        let is_old = |at| self.now.since_ms(at) >= age_ms;
+        let has_run = is_old(self.since) || self.store.writer_ids().any(|it| it.is_dated() && is_old(it.created_at()));
+        has_run && writers.map(WriterId::rank).min().is_some_and(|oldest| oldest < self.horizon())
     }
 
     /// Returns the start of a recent period in which no writer id was created, if there is one.

@@ -27,7 +27,6 @@ impl AntiEntropy {
         request: &RepairRequest,
         turn: &mut Turn<'_>,
     ) {
-        node.repair.note_fast_path_support(from.name());
         let result = match compute_fast_path_response(node, &request.query, from.root, turn) {
             Some((result, difference)) => {
                 self.apply_difference(node, difference, from, turn);
@@ -80,7 +79,6 @@ impl AntiEntropy {
         if !node.observe_sender(from, DigestFreshness::Transient, turn) {
             return;
         }
-        node.repair.note_fast_path_support(from.name());
         let Some(requested) = node.repair.fast_path_dots(response.session) else { return };
         let decoded = match response.result {
             FastRepairResult::Inconclusive => None,
