@@ -73,6 +73,9 @@ impl KeyNamespace {
             && let Ok(lines) = serde_json::from_slice::<Vec<String>>(&request.body)
         {
             prefixed.body = lines.into_iter().map(|line| self.prefix_line(line)).collect::<Value>().to_string().into();
+            if request.query.contains("prefix=") {
+                prefixed.query = self.prefix_query(&request.query);
+            }
         } else if let Some((catalog, name)) = catalog_and_name(&request.path) {
             prefixed.path = format!("{catalog}/{}", self.prefix_segment(name));
             if let Ok(mut definition) = serde_json::from_slice(&request.body) {
