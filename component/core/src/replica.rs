@@ -318,7 +318,6 @@ impl Replica {
                 self.handle_frame(frame, writes, body.len(), turn);
             }
         }
-        self.node.subtract_deleted(turn);
         self.work(turn);
         self.corrections.make(&mut self.node, &mut self.idempotency, turn.now, turn);
         self.effects(turn)

@@ -12,6 +12,8 @@ use dayfly_core::dot::{Dot, Seq, WriterId};
 use dayfly_core::effect::{Effects, FrameId, PublishOutcome, Receipt, Route};
 use dayfly_core::frame::{Frame, FrameBody, HEADER_MAX_BYTES, OverlayDelta, RepairQuery, RepairRequest};
 use dayfly_core::http::Response;
+use dayfly_core::payload::baseline::Baseline;
+use dayfly_core::payload::deleted_totals;
 use dayfly_core::store::Store;
 use dayfly_core::time::Timestamp;
 
@@ -73,6 +75,12 @@ struct NodeModel {
 }
 
 impl NodeModel {
+    /// Removes the records of deletions that `store` has let expire.
+    fn follow_expiry(&mut self, store: &Store) {
+        let records = self.view.of_cell(&deleted_totals::cell()).map(|(dot, _)| dot).collect();
+        self.view.follow_removals(records, store);
+    }
+
     /// Applies those of the postponed writes that `store` has applied.
     fn follow_postponed(&mut self, store: &Store) {
         self.view.follow_view(&self.postponed, store);
@@ -102,8 +110,8 @@ pub struct SimOracle {
     /// Number of entries that subtract a deleted amount from a counter, written by the replica that
     /// had added the amount, after another replica deleted it.
     pub own_baselines: u64,
-    /// Number of entries that subtract a deleted amount from a counter, written by the deleting
-    /// replica for an amount that another writer had added.
+    /// Number of entries that subtract a deleted amount from a counter, written by a replica for
+    /// an amount that another writer had added.
     pub baselines: u64,
     /// The dots that a replica has merged into a broadcast for its peers, and whose broadcast the
     /// broker has confirmed.
@@ -433,8 +441,8 @@ impl SimOracle {
         Ok(Some(self.history.add(write)))
     }
 
-    /// Records the baselines (entries that subtract a deleted counter amount) that a node wrote
-    /// during the call, and checks that some write really deleted each amount.
+    /// Records the entries with deleted counter amounts that a node wrote during the call, and
+    /// checks that some write really deleted each amount.
     fn record_baselines(&mut self, ObservedCall { node, store, .. }: ObservedCall<'_>) -> Result<()> {
         let node_model = &mut self.nodes[node];
         let new = store.context().map(|(writer, _)| writer).find(|writer| !self.model.knows_writer(*writer));
@@ -444,11 +452,20 @@ impl SimOracle {
         {
             let (dot, cell) = (store.dot(entry), store.cell_of(entry).clone());
             let content = EntryContent::of_payload(cell.leaf, store.payload(entry));
-            let Some(content @ EntryContent::Baseline(leaf, up_to, amount)) = content else {
-                bail!("the replica wrote {content:?} into {cell:?} without a request");
+            let (content, amounts) = match content {
+                Some(content @ EntryContent::Baseline(leaf, up_to, total)) => {
+                    *(if up_to.writer == writer { &mut self.own_baselines } else { &mut self.baselines }) += 1;
+                    (content, vec![(Cell { leaf, ..cell.clone() }, Baseline { leaf, up_to, total })])
+                }
+                Some(EntryContent::DeletedTotals(totals)) if !totals.is_empty() => {
+                    self.model.let_expire(dot);
+                    (EntryContent::DeletedTotals(totals.clone()), totals)
+                }
+                _ => bail!("the replica wrote {content:?} into {cell:?} without a request"),
             };
-            let counter = Cell { leaf, ..cell.clone() };
-            ensure!(self.history.was_deleted(up_to, &counter, amount), "no write deleted {content:?} of {counter:?}");
+            for (counter, Baseline { up_to, total, .. }) in amounts {
+                ensure!(self.history.was_deleted(up_to, &counter, total), "no write deleted {total} of {counter:?}");
+            }
             let (seqs, drops) = (dot.seq.0..dot.seq.0 + 1, BTreeSet::new());
             let puts = [(dot, Rc::new(ModelEntry { cell, content }))].into();
             self.model.record_write(writer, seqs.clone(), &puts, &drops);
@@ -463,7 +480,6 @@ impl SimOracle {
                 found: BTreeSet::new(),
                 confirmed: false,
             }));
-            *(if up_to.writer == writer { &mut self.own_baselines } else { &mut self.baselines }) += 1;
         }
         Ok(())
     }
@@ -520,6 +536,7 @@ impl SimOracle {
         }
         self.nodes[call.node].follow_postponed(call.store);
         self.record_baselines(call)?;
+        self.nodes[call.node].follow_expiry(call.store);
         for frame in &effects.frames {
             self.emitted(call, frame).with_context(|| format!("frame {:?} to {:?}", frame.id, frame.route))?;
         }

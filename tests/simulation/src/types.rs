@@ -8,6 +8,7 @@ use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::codec::ByteReader;
 use dayfly_core::dot::{Dot, Seq, WriterId};
 use dayfly_core::payload::baseline::Baseline;
+use dayfly_core::payload::deleted_totals::{self, DeletedTotal};
 use serde_json::{Map, Value, json};
 
 use super::model::{ExpectedState, ModelEntry};
@@ -134,6 +135,8 @@ pub enum EntryContent {
     /// An amount that was deleted from a counter, and must be subtracted from its writer's later
     /// running totals. Holds the counter's type, and the dot and amount of the deleted entry.
     Baseline(DataType, Dot, i128),
+    /// The record of a deletion, with the totals that it deleted.
+    DeletedTotals(Vec<DeletedTotal>),
     /// An element of a `gset` or `orset`.
     Element(String),
     /// An addition (`true`) or removal (`false`) of an element in an `rwset` or `twopset`.
@@ -164,6 +167,7 @@ impl EntryContent {
                 let (up, down) = (reader.number().ok()?, reader.number().ok()?);
                 reader.end().ok().map(|()| Self::Total(i128::from(up) - i128::from(down)))
             }
+            DataType::Expiry => Some(Self::DeletedTotals(deleted_totals::parse(payload))),
             DataType::GSet | DataType::OrSet => text(payload).map(Self::Element),
             DataType::RwSet | DataType::TwoPSet => {
                 let (tag, element) = payload.split_first()?;
@@ -177,12 +181,7 @@ impl EntryContent {
             DataType::EwFlag | DataType::DwFlag => payload.first().map(|tag| Self::Flag(*tag == 1)),
             DataType::MaxRegister | DataType::MinRegister => text(payload).map(Self::Number),
             DataType::Baseline => Baseline::parse(payload).ok().map(|it| Self::Baseline(it.leaf, it.up_to, it.total)),
-            DataType::Map
-            | DataType::Pair
-            | DataType::Expiry
-            | DataType::Repeat
-            | DataType::Fold
-            | DataType::Catalog => None,
+            DataType::Map | DataType::Pair | DataType::Repeat | DataType::Fold | DataType::Catalog => None,
         }
     }
 
@@ -206,6 +205,7 @@ impl EntryContent {
             Self::Total(_)
             | Self::RestartMarker
             | Self::Baseline(..)
+            | Self::DeletedTotals(_)
             | Self::Stamped(..)
             | Self::Value(_)
             | Self::Flag(_)

@@ -285,14 +285,6 @@ fn expired_loser_does_not_shorten_the_ttl_of_a_later_write() {
     assert_seeds_pass(&[332, 1452, 27_032_857]);
 }
 
-/// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
-#[test]
-fn known_fault_folded_amounts_outlive_a_late_ttl() {
-    let report = replay_without_renewals(173_489);
-    println!("{report}");
-    assert_eq!(report.violations.len(), 1, "the known fault has changed");
-}
-
 #[test]
 fn removing_a_duplicate_does_not_restore_a_captured_value() {
     assert_seeds_pass(&[2327, 27_010_423]);

@@ -66,7 +66,6 @@ impl Replica {
             self.node.outage.note_read(turn.now);
             self.node.repair.set_partial(false);
             self.node.repair.end_replay();
-            self.node.subtract_deleted(turn);
             self.work(turn);
             self.corrections.make(&mut self.node, &mut self.idempotency, turn.now, turn);
         }

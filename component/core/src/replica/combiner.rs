@@ -88,9 +88,6 @@ impl Combiner {
         let share = ReceivedShare { chunk, bytes, message };
         self.batch.add(share, &node.store, node.config.combine_ms, turn.now);
         node.join(chunk, None, turn);
-        if sender.name != node.name {
-            node.writer.former_totals.note_remote_chunk(chunk, &node.store);
-        }
         node.counts.shares += 1;
         if node.repair.is_partial() && from.root == node.store.root() {
             // A repair was left unfinished, but the sender's digest equals ours, so nothing is

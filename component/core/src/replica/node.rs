@@ -4,7 +4,7 @@
 pub mod barrier;
 pub mod broadcast;
 pub mod bucket;
-mod former_totals;
+mod deleted_totals;
 pub mod found_values;
 pub mod inbox_check;
 mod join;

@@ -5,6 +5,9 @@
 //! which reads subtract. If a writer has several baselines, the one with the highest dot applies.
 //! The writer takes no part in this, and may be dead.
 //!
+//! A deletion that races with an increment needs a baseline too, since the new total includes the
+//! deleted amount. Every replica remembers the amounts of recent deletions, and can write it.
+//!
 //! A baseline must not apply if the writer's total was removed after the read and restarted from
 //! zero. A writer that restarts therefore first writes a *restart marker*: a total of 0 that
 //! remains stored alongside its later totals. The marker adds nothing, since only a writer's newest
@@ -17,6 +20,7 @@ use crate::ids::dot::WriterId;
 use crate::structures::recent::Recent;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
+use crate::values::payload::deleted_totals::{self, DeletedTotal};
 use crate::values::payload::total;
 
 /// Maximum number of removed totals to track. At this limit the replica switches to a new writer
@@ -53,18 +57,18 @@ impl RemovedTotals {
 }
 
 /// Memory budget for remembering deleted totals. At `TOTAL_BYTES` each, excluding key names, it
-/// holds about 6,000.
-const DELETED_BYTES: u64 = 1 << 20;
+/// holds about 25,000.
+const DELETED_BYTES: u64 = 4 << 20;
 const TOTAL_BYTES: usize = 160;
 
-/// Counter totals of other writers that this replica recently deleted. If a concurrent increment
+/// The counter totals that were recently deleted, here or by a peer. If a concurrent increment
 /// brings a deleted amount back, the replica writes a baseline to subtract it. Writing the baseline
 /// at deletion time would keep deletions from freeing memory.
 #[derive(Debug)]
 pub(super) struct DeletedTotals {
     totals: Recent<(WriterId, Cell), Baseline>,
-    /// Deleted totals whose writer has since stored a new total in the same counter.
-    reappeared: Vec<(Cell, Baseline)>,
+    /// Deleted totals whose writer may have a newer total in the same counter.
+    reappeared: Vec<DeletedTotal>,
 }
 
 impl Default for DeletedTotals {
@@ -74,9 +78,12 @@ impl Default for DeletedTotals {
 }
 
 impl DeletedTotals {
+    /// Remembers `total`, unless a later one of the same writer was deleted too.
     pub fn insert(&mut self, counter: Cell, total: Baseline) {
-        let bytes = TOTAL_BYTES + counter.text_bytes();
-        self.totals.insert((total.up_to.writer, counter), total, bytes as u64);
+        let (bytes, key) = (TOTAL_BYTES + counter.text_bytes(), (total.up_to.writer, counter));
+        if self.totals.get(&key).is_none_or(|known| known.up_to < total.up_to) {
+            self.totals.insert(key, total, bytes as u64);
+        }
     }
 
     pub fn note_arrival(&mut self, counter: &Cell, writer: WriterId) {
@@ -89,14 +96,23 @@ impl DeletedTotals {
 }
 
 impl Store {
-    /// Returns the total of another writer that this replica has recently deleted from `counter`.
+    /// Remembers the totals in a newly stored record of a deletion.
+    pub(super) fn note_deletion_record(&mut self, payload: &[u8]) {
+        for (counter, total) in deleted_totals::parse(payload) {
+            if self.find(&counter).is_some() {
+                self.deleted_totals.reappeared.push((counter.clone(), total));
+            }
+            self.deleted_totals.insert(counter, total);
+        }
+    }
+
+    /// Returns the total of `writer` that was recently deleted from `counter`.
     pub fn deleted_total(&self, counter: &Cell, writer: WriterId) -> Option<Baseline> {
         self.deleted_totals.totals.get(&(writer, counter.clone())).copied()
     }
 
-    /// Takes the totals that this replica deleted and whose writers have since stored a new total
-    /// in the same counter.
-    pub fn take_reappeared_totals(&mut self) -> Vec<(Cell, Baseline)> {
+    /// Takes the deleted totals whose writers may have a newer total in the same counter.
+    pub fn take_reappeared_totals(&mut self) -> Vec<DeletedTotal> {
         std::mem::take(&mut self.deleted_totals.reappeared)
     }
 

@@ -14,7 +14,7 @@ use crate::ids::intervals::{DotSet, Intervals};
 use crate::structures::blocks::BlockPosition;
 use crate::structures::bytes::compare;
 use crate::values::cell::{Cell, DataType};
-use crate::values::payload::{Payload, dependency, request, total};
+use crate::values::payload::{Payload, deleted_totals, dependency, request, total};
 
 /// The effect of one entry on the cached total of a counter.
 struct Contribution {
@@ -72,9 +72,11 @@ impl Store {
         self.table.len() + self.inline_count
     }
 
-    /// Returns the number of live entries that are internal metadata for folding or session tokens.
+    /// Returns the number of live entries that are internal metadata for folding, session tokens or
+    /// deleted totals.
     pub fn bookkeeping_count(&self) -> usize {
-        self.fold_count + self.find(&dependency::cell()).map_or(0, |found| self.entry_count_of(found))
+        let records = [dependency::cell(), deleted_totals::cell()].into_iter().filter_map(|cell| self.find(&cell));
+        self.fold_count + records.map(|found| self.entry_count_of(found)).sum::<usize>()
     }
 
     /// Returns the number of keys, including expired keys that have not been collected yet.
@@ -367,6 +369,8 @@ impl Store {
             self.repeats.insert(&state.cell, &payload);
         } else if request::is_cell(&state.cell) {
             self.note_request(CellRef(cell), place, &payload);
+        } else if deleted_totals::is_cell(&state.cell) {
+            self.note_deletion_record(&payload);
         }
         self.note_for_retries(cell, (writer, seq), &payload, false);
         self.touch(cell, &payload);

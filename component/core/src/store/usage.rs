@@ -19,7 +19,7 @@ pub struct StoreUsage {
     pub sequenced_keys: usize,
     /// Bytes used by the idempotency keys that applications chose.
     pub caller_keys: usize,
-    /// Bytes used by the causal context.
+    /// Bytes used by the causal context, and by the records of deleted counter totals.
     pub writers: usize,
 }
 
@@ -27,7 +27,7 @@ impl Store {
     /// Returns the estimated memory usage, broken down by kind of content.
     pub fn usage(&self) -> StoreUsage {
         let (sequenced_keys, caller_keys) = (self.sequenced_key_bytes(), self.caller_key_bytes());
-        let writers = self.writer_bytes();
+        let writers = self.writer_bytes() + self.deleted_total_bytes();
         StoreUsage { data: self.bytes() - sequenced_keys - caller_keys - writers, sequenced_keys, caller_keys, writers }
     }
 

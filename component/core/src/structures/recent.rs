@@ -23,26 +23,6 @@ impl<K: Ord, V> Recent<K, V> {
     /// Inserts an entry, replacing any existing entry for `key`.
     pub fn insert(&mut self, key: K, value: V, weight: u64) {
         self.remove(&key);
-        self.push(key, value, weight);
-    }
-
-    /// Changes the value for `key`, which starts as the default, and counts it as recent. It keeps
-    /// the weight that it has.
-    pub fn update(&mut self, key: K, weight: u64, change: impl FnOnce(&mut V))
-    where
-        V: Default,
-    {
-        match self.latest.get_mut(&key) {
-            Some((value, _)) => change(value),
-            None => {
-                let mut value = self.earlier.remove(&key).map(|(value, _)| value).unwrap_or_default();
-                change(&mut value);
-                self.push(key, value, weight);
-            }
-        }
-    }
-
-    fn push(&mut self, key: K, value: V, weight: u64) {
         if self.weight >= self.half {
             (self.earlier, self.weight) = (std::mem::take(&mut self.latest), 0);
         }
@@ -70,11 +50,6 @@ impl<K: Ord, V> Recent<K, V> {
     pub fn clear(&mut self) {
         *self = Self::with_weight(self.half);
     }
-
-    /// Iterates over all entries, with mutable access to the values.
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
-        self.latest.iter_mut().chain(&mut self.earlier).map(|(key, (value, _))| (key, value))
-    }
 }
 
 #[cfg(test)]
@@ -86,8 +61,7 @@ mod tests {
         let mut recent = Recent::with_weight(6);
         (0..100).for_each(|n| recent.insert(n, n, 2));
         recent.insert(97, 7, 2);
-        let mut kept: Vec<(i32, i32)> = recent.iter_mut().map(|(key, value)| (*key, *value)).collect();
-        kept.sort_unstable();
+        let kept: Vec<(i32, i32)> = (0..100).filter_map(|key| Some((key, *recent.get(&key)?))).collect();
         assert!((3..=6).contains(&kept.len()), "{kept:?}");
         assert_eq!(kept[kept.len() - 3..], [(97, 7), (98, 98), (99, 99)]);
         assert_eq!((recent.remove(&97), recent.remove(&97)), (Some((97, 7)), None));

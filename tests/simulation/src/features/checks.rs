@@ -104,9 +104,6 @@ impl FeatureScenario<'_> {
                 self.report_item_violation(rule, index, &problem);
                 continue;
             }
-            if item.has_weak_rules {
-                continue;
-            }
             let is_exact = states.possible == states.required && !checker.has_open_deletion_race();
             let is_extended = states.required.any(|write| item.deadline(write) <= checker.clock);
             let has_removed_retry = states.removed.any(|write| checker.attempts(write).len() > 1);
@@ -155,7 +152,7 @@ impl FeatureScenario<'_> {
             && is_counter(item.address.leaf)
             && item.settled != item.all()
             && item.events.iter().any(|event| event.attempts.len() > 1);
-        if !item.has_weak_rules && !item.is_broken && !may_be_temporary {
+        if !item.is_broken && !may_be_temporary {
             item.is_broken = true;
             let address = item.address.clone();
             let problem = format!("{} {address:?}: {problem}", self.keys[address.key].path());
@@ -164,7 +161,7 @@ impl FeatureScenario<'_> {
     }
 
     pub fn check_deadline_is_ahead(&mut self, node: SimNodeId, key: usize, row: &Value) {
-        if !self.is_mixed && row["expires_at"].as_u64().is_some_and(|at| at <= self.clock(node)) {
+        if row["expires_at"].as_u64().is_some_and(|at| at <= self.clock(node)) {
             self.report_violation(Rule::NoPastDeadline, Some(key), &format!("r{} returns {row}", node.0));
         }
     }
@@ -243,7 +240,7 @@ impl FeatureScenario<'_> {
     pub fn check_converged(&mut self) -> Result<()> {
         let living = self.cluster.living();
         living.iter().try_for_each(|node| self.check_all(*node))?;
-        if self.limits.skew_ms == 0 && !self.is_mixed {
+        if self.limits.skew_ms == 0 {
             let expected = self.get(self.anchor, "/v1/data", "prefix=k")?;
             for node in living {
                 let listing = self.get(node, "/v1/data", "prefix=k")?;
@@ -266,7 +263,7 @@ impl FeatureScenario<'_> {
         let next = RADIX.pow(self.items[self.keys[LEVEL].items[0]].values_drawn);
         let (bound, when) = match self.rng.below(3) {
             0 => (Some(next), json!({ "view": "level", "until": next })),
-            1 if !self.is_mixed => {
+            1 => {
                 let write = json!({ "increment": 1, "expires_in": 0.5 });
                 self.send(node, &json_request("POST", &format!("/v1/data/gcounter/expired-{name}"), &write))?;
                 self.advance(500 + self.limits.skew_ms)?;

@@ -25,10 +25,6 @@ fn single_pages(value: &Value) -> Vec<(&str, Value)> {
 impl FeatureScenario<'_> {
     /// Checks the partial reads of every key. `listed` holds the replica's keys with their values.
     pub fn check_collections(&mut self, node: SimNodeId, listed: &[Value]) -> Result<()> {
-        // Earlier versions lack these reads.
-        if self.is_mixed {
-            return Ok(());
-        }
         self.check_ranking(node, ("/v1/data", "prefix=k&"), ("values", "key"), listed)?;
         for key in self.keys.clone() {
             let row = listed.iter().find(|row| row["key"] == key.name).unwrap_or(&Value::Null);

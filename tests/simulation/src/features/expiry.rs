@@ -225,7 +225,7 @@ impl ItemChecker<'_> {
         let deleted = (self.item.removals & event.seen.must).flat_map(|removal| self.event(removal).unexpired.must);
         let is_running = values.intersects(event.placement.shown.may)
             || (!deleted.contains(values) && !event.seen.must.contains(members));
-        event.is_during_upgrade || (is_running && !self.event(first).seen.must.has(write))
+        is_running && !self.event(first).seen.must.has(write)
     }
 
     /// Returns whether a replica had `write` while the generation that `first` started was running,

@@ -13,11 +13,24 @@ use super::writes::json_request;
 use crate::client::get_request;
 use crate::node::SimNodeId;
 
+/// Returns whether `copy` lists the same values as `listing`, and ends none of them sooner. A read
+/// reports the TTL of an item's current value, whereas an export has that of its longest-lived one.
+fn is_restored(listing: &Value, copy: &Value) -> bool {
+    let rows = |listing: &Value| {
+        let mut rows = listing["values"].as_array().cloned().unwrap_or_default();
+        let deadline = |row: &mut Value| row.as_object_mut()?.remove("expires_at")?.as_u64();
+        let deadlines: Vec<u64> = rows.iter_mut().map(|row| deadline(row).unwrap_or(u64::MAX)).collect();
+        (rows, deadlines)
+    };
+    let ((values, deadlines), (copied, copied_deadlines)) = (rows(listing), rows(copy));
+    values == copied && deadlines.iter().zip(copied_deadlines).all(|(original, copied)| *original <= copied)
+}
+
 impl FeatureScenario<'_> {
     /// Checks that a copy of the replica has the same `listing`, which the model has verified.
     pub fn check_export(&mut self, node: SimNodeId, listing: &Value) -> Result<()> {
         // Check every third replica, to keep the test fast.
-        if self.is_mixed || !node.0.is_multiple_of(3) {
+        if !node.0.is_multiple_of(3) {
             return Ok(());
         }
         let read = |path| Request { query: "prefix=k".into(), ..get_request(path) };
@@ -35,7 +48,7 @@ impl FeatureScenario<'_> {
         for _ in 0..2 {
             let outcome = send(json_request("POST", "/v1/import", &export["lines"]))?;
             let (restored, again) = (send(read("/v1/data"))?, send(read("/v1/export"))?);
-            if restored != *listing || again != export {
+            if !is_restored(listing, &restored) || again != export {
                 let problem = format!("r{} has {listing} and exports {export}; {outcome} gives {again}", node.0);
                 self.report_violation(Rule::ExportRestores, None, &problem);
             }

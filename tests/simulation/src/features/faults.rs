@@ -136,7 +136,6 @@ impl FeatureScenario<'_> {
 
     fn stop(&mut self, node: SimNodeId, is_graceful: bool) -> Result<()> {
         self.note(None, format!("r{} {}", node.0, if is_graceful { "shuts down" } else { "is killed" }));
-        self.record_stop(node);
         if is_graceful {
             self.cluster.leave(node)?;
             self.advance(200)?;
@@ -146,21 +145,12 @@ impl FeatureScenario<'_> {
         Ok(())
     }
 
-    fn record_stop(&mut self, node: SimNodeId) {
-        for (item, known) in self.items.iter_mut().zip(&self.members[node.0].known) {
-            for event in item.events.iter_mut().filter(|event| event.node == node) {
-                event.known_at_stop.get_or_insert(known.must);
-            }
-        }
-    }
-
     /// Updates the model if the replica has discarded its state, which it does after being frozen
     /// for longer than the cluster waits for a silent replica.
     pub fn notice_reset(&mut self, node: SimNodeId) {
         let incarnation = self.cluster.node(node).instance.incarnation();
         if std::mem::replace(&mut self.members[node.0].incarnation, incarnation) != incarnation {
             self.note(None, format!("r{} has discarded its state", node.0));
-            self.record_stop(node);
             self.members[node.0].known.iter_mut().for_each(|known| known.must = EventSet::default());
         }
     }
@@ -362,17 +352,7 @@ impl FeatureScenario<'_> {
                 }
             }
         }
-        self.weaken_expired_items();
         Ok(())
-    }
-
-    /// Relaxes the checks for items that expire while the cluster still has a member running the
-    /// earlier version. Such items only have to converge.
-    pub fn weaken_expired_items(&mut self) {
-        let latest_clock = self.cluster.now + self.limits.skew_ms;
-        for item in self.items.iter_mut().filter(|_| self.is_mixed) {
-            item.has_weak_rules |= item.ttls.any(|ttl| item.deadline(ttl) <= latest_clock);
-        }
     }
 
     /// Ends all faults, waits until the replicas have converged, and checks each of them.

@@ -75,10 +75,9 @@ impl ItemChecker<'_> {
     }
 
     /// Returns the generations that may record the same start as one that `event` starts (rule 1).
-    /// During a rolling upgrade that is any other, since earlier releases merge generations.
     fn same_starts(&self, event: &ItemEvent) -> EventSet {
         let starts = self.generations_of(self.item.all());
-        starts.filter(|start| event.is_during_upgrade || event.at <= self.latest_time(start))
+        starts.filter(|start| event.at <= self.latest_time(start))
     }
 
     /// Lists the values and generations that the replica shows after `event`. With `ttl_if_none`,

@@ -34,8 +34,6 @@ pub struct ItemEvent {
     pub deadline: Option<u64>,
     /// Whether the request has `ttl_if_none`.
     pub is_if_none: bool,
-    /// Whether the cluster may have had a member that runs the version from before the upgrade.
-    pub is_during_upgrade: bool,
     pub placement: Placement,
     pub node: SimNodeId,
     /// Simulation time of the event, in milliseconds.
@@ -61,9 +59,6 @@ pub struct ItemEvent {
     /// For a write that sets a TTL: each event such that some replica had received both it and this
     /// write before the TTL's deadline.
     pub merged_with: EventSet,
-    /// The events that had reached this event's replica when that replica stopped. `None` while it
-    /// runs.
-    pub known_at_stop: Option<EventSet>,
 }
 
 /// The history of the smallest unit that the model tracks: a set element, a field or a whole key.
@@ -81,9 +76,6 @@ pub struct ModelItem {
     pub agreed_expired: EventSet,
     /// Number of values generated for this item so far, used to make each value distinct.
     pub values_drawn: u32,
-    /// Whether the item is checked only for convergence, because it expired or was retried during
-    /// an upgrade, while the cluster had a member running the earlier version.
-    pub has_weak_rules: bool,
     /// Whether a violation was reported for this item. Later ones are suppressed as consequences.
     pub is_broken: bool,
 }
@@ -137,7 +129,6 @@ impl ModelItem {
             settled: EventSet::default(),
             agreed_expired: EventSet::default(),
             values_drawn: 0,
-            has_weak_rules: false,
             is_broken: false,
         }
     }
@@ -349,7 +340,7 @@ impl<'i> ItemChecker<'i> {
         ((candidates & self.known.must) - self.attempts(write)).any(|removal| {
             self.event(removal).unexpired.must.has(write)
                 && self.is_first_attempt(removal)
-                && !self.may_miss_total(removal, write)
+                && !self.may_miss_total(removal)
         })
     }
 
@@ -359,21 +350,17 @@ impl<'i> ItemChecker<'i> {
         unseen.filter(|write| !self.event(write).seen.must.has(removal))
     }
 
-    /// Returns whether the increment `write` may stay in the counter permanently despite `removal`.
+    /// Returns whether an increment may stay in the counter permanently despite `removal`.
     /// If its writer increments again concurrently, the new running total still includes `write`,
-    /// so a replica must subtract the deleted amount. That may never happen if the deleting replica
-    /// stopped before it received the new total, or if `removal` was delivered too late (see
-    /// "Deleting a counter" and "Folding" in the guarantees).
-    fn may_miss_total(&self, removal: usize, write: usize) -> bool {
+    /// so a replica must subtract the deleted amount. That may never happen if `removal` was
+    /// delivered too late (see "Folding" in the edge cases).
+    fn may_miss_total(&self, removal: usize) -> bool {
         if !is_counter(self.item.address.leaf) {
             return false;
         }
         let event = self.event(removal);
         let is_late = event.delivered_at.min(self.clock).saturating_sub(event.synced_at) > self.limits.retention_ms / 2;
-        self.racing_increments(removal).any(|racing| {
-            let is_unnoticed = event.known_at_stop.is_some_and(|known| !known.has(racing));
-            is_late || (is_unnoticed && self.event(racing).node == self.event(write).node)
-        })
+        is_late && !self.racing_increments(removal).is_empty()
     }
 
     /// Returns whether a counter's deletion is concurrent with an increment, and some replica has

@@ -169,7 +169,6 @@ impl FeatureScenario<'_> {
             value: request.is_write.then_some(1 << request.id),
             deadline: request.ttl_ms.map(|ms| clock.saturating_add(ms)),
             is_if_none: request.is_if_none,
-            is_during_upgrade: self.is_mixed,
             placement: Placement::default(),
             node,
             at: self.cluster.now,
@@ -181,7 +180,6 @@ impl FeatureScenario<'_> {
             synced_at: self.members[node.0].synced_at,
             delivered_at: NEVER,
             merged_with: EventSet::EMPTY,
-            known_at_stop: None,
         };
         event.placement = checker.place(&event, &states);
         let added = self.items[item].push(event);

@@ -284,7 +284,7 @@ impl<'m> FeatureScenario<'m> {
     /// Sends up to two requests for the `renewed` key whose turn it is.
     fn renewal_step(&mut self, step: u64) -> Result<()> {
         let awake = self.cluster.in_phase(SimNodePhase::Awake);
-        if self.renewed.is_empty() || self.is_mixed || awake.is_empty() {
+        if self.renewed.is_empty() || awake.is_empty() {
             return Ok(());
         }
         for _ in 0..pick(&mut self.rng, &[0, 0, 0, 0, 1, 1, 1, 2]) {
@@ -354,7 +354,7 @@ impl<'m> FeatureScenario<'m> {
     pub fn send(&mut self, node: SimNodeId, request: &Request) -> Result<(Response, Value)> {
         // Every other replica gets keys in the query, so that a write and its retry mix both forms.
         let in_query = request.path.strip_prefix("/v1/data/").and_then(|rest| rest.split_once('/'));
-        let in_query = in_query.filter(|_| !self.is_mixed && node.0 % 2 == 1).map(|(data_type, key)| Request {
+        let in_query = in_query.filter(|_| node.0 % 2 == 1).map(|(data_type, key)| Request {
             path: format!("/v1/data/{data_type}"),
             query: format!("key={key}&{}", request.query).trim_end_matches('&').to_owned(),
             ..request.clone()

@@ -347,7 +347,6 @@ impl FeatureScenario<'_> {
             self.held.push(RequestAttempt { lease: Some(lease.into()), sent_generation, ..attempt });
             return Ok(());
         }
-        self.weaken_expired_items();
         let (item, attempts) = self.attempts_of(request);
         let is_known = !(attempts & self.members[node.0].known[item].must).is_empty();
         let code = body["error"]["code"].as_str().unwrap_or_default();
@@ -394,7 +393,7 @@ impl FeatureScenario<'_> {
 
     /// Adds a successful attempt to the history of its items.
     fn record(&mut self, node: SimNodeId, request: usize, operation: &FeatureOperation) {
-        use DataType::{GSet, IVar, MaxRegister, MinRegister, TwoPSet};
+        use DataType::{GSet, MaxRegister, MinRegister, TwoPSet};
         let deadline = self.deadline(node, operation);
         for &index in &operation.items {
             let observation = self.requests[request].observation.as_ref();
@@ -438,7 +437,6 @@ impl FeatureScenario<'_> {
                 value: operation.value,
                 deadline: deadline.filter(|_| !is_ignored),
                 is_if_none: false,
-                is_during_upgrade: self.is_mixed,
                 placement: Placement::default(),
                 node,
                 at: self.cluster.now,
@@ -450,20 +448,13 @@ impl FeatureScenario<'_> {
                 synced_at: self.members[node.0].synced_at.min(observation.map_or(NEVER, |it| it.at)),
                 delivered_at: NEVER,
                 merged_with: EventSet::default(),
-                known_at_stop: None,
             };
             event.placement = checker.place(&event, &states);
             let is_retry = !item.attempts_of(request).is_empty();
-            // Older versions do not record which items a request changed. If the first attempt
-            // predates the upgrade and may have been a no-op, the retry's effect is unpredictable,
-            // so the item only has to converge.
-            let was_mixed = item.attempts_of(request).any(|first| item.events[first].at < self.upgraded_at);
-            let may_skip = matches!(item.address.leaf, GSet | TwoPSet | MaxRegister | MinRegister | IVar);
             if !is_retry {
                 self.count_situations(index, &event);
                 self.check_precondition(node, index, operation.value);
             }
-            self.items[index].has_weak_rules |= is_retry && (self.is_mixed || (was_mixed && may_skip));
             let added = self.items[index].push(event);
             self.members[node.0].known[index].add(added);
         }
@@ -534,8 +525,7 @@ impl FeatureScenario<'_> {
         let may_cause = |operation: &FeatureOperation| {
             let checker = self.checker(node, operation.items[0]);
             let (leaf, states) = (checker.item.address.leaf, checker.write_states());
-            let is_uncertain =
-                checker.item.has_weak_rules || checker.item.is_broken || checker.has_open_deletion_race();
+            let is_uncertain = checker.item.is_broken || checker.has_open_deletion_race();
             operation.value.is_some_and(|value| match code {
                 "already_set" => leaf == DataType::IVar && (is_uncertain || !states.possible.is_empty()),
                 "insufficient" => {
@@ -556,7 +546,7 @@ impl FeatureScenario<'_> {
         let is_disconnected = !was_connected && self.is_partitioned(node);
         // A replica reads its inbox up to the request's arrival. No wait could cover later frames.
         let is_in_inbox = attempts.any(|it| self.items[item].events[it].delivered_at < arrived_at);
-        let rule = if attempts.is_empty() || self.is_mixed {
+        let rule = if attempts.is_empty() {
             (!is_justified).then_some(Rule::ExpectedStatus)
         } else if is_known {
             Some(Rule::RetrySucceeds)
@@ -595,10 +585,8 @@ impl FeatureScenario<'_> {
         if body["error"]["code"] != "key_reused" && body["error"]["code"] != "not_yet" {
             self.report_violation(Rule::KeyScope, None, &format!("r{} responds to a reused key with {body}", node.0));
         }
-        // Skip the check below that each user has separate idempotency keys. It does not apply to
-        // older versions, or to keys made of a client id and a sequence number, which all users
-        // share.
-        if self.is_mixed || is_sequenced(request) {
+        // All users share the keys that are made of a client id and a sequence number.
+        if is_sequenced(request) {
             return Ok(());
         }
         // Send the same idempotency key as user 0, user 1 and user 0 again. Keys are scoped per

@@ -1,5 +1,6 @@
 //! One example of each way in which an acknowledged write could be lost.
 
+mod deleted_counters;
 mod deleted_ttls;
 mod expiring_values;
 mod failed_frames;

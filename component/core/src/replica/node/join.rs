@@ -18,7 +18,6 @@ impl Node {
         while let Some(chunk) = writes.read_some() {
             self.observe_clocks(chunk, turn);
             self.store.join(chunk);
-            self.writer.former_totals.note_remote_chunk(chunk, &self.store);
         }
         self.apply_folds();
         self.recent_roots.note(self.store.root());

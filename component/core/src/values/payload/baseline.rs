@@ -9,7 +9,7 @@ use crate::values::cell::DataType;
 ///
 /// The entries that cancel duplicate increments (`store/duplicate_increments.rs`) reuse this
 /// struct, with the duplicate's dot in `up_to` and its amount in `total`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Baseline {
     /// The type of the counter. It is needed because a map can have counters of different types
     /// under one field name.

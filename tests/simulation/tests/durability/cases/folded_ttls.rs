@@ -161,3 +161,21 @@ fn value_expires_at_its_deadline_although_its_replica_was_away_during_folding() 
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
+
+/// By default, a write is acknowledged once the broker has it, so its replica can lose the broker
+/// only afterwards.
+#[test]
+fn acknowledged_ttl_expires_the_earlier_increments_although_they_are_folded() {
+    let has_earlier_totals = |race: &Race| race.data_type.ends_with("counter") && race.has_written;
+    let races = (0..RACES).map(Race::draw).filter(|race| race.outage == Outage::After && has_earlier_totals(race));
+    let races: Vec<Race> = races.collect();
+    assert!(races.iter().any(|race| race.peer_has_written && race.ttl_ms > race.outage_ms));
+    for race in races {
+        let mut pair = Pair::new();
+        race.begin(&mut pair);
+        race.finish(&mut pair);
+        pair.run(race.ttl_ms);
+        let values = pair.read_both(race.data_type);
+        assert!(!values.iter().any(|value| shows(value, 1) || shows(value, 10)), "{race:?} reads {values:?}");
+    }
+}

@@ -68,7 +68,9 @@ fn large_delete_spans_frames_and_survives_loss() {
             assert_eq!(cluster.get("/v1/data/gcounter/other")["value"], 5_000);
             cluster.assert_invariants();
             for index in 0..2 {
-                assert_eq!(cluster.replica(index).store().entry_count(), 3, "two totals and the idempotency record");
+                let store = cluster.replica(index).store();
+                assert_eq!(store.entry_count() - store.bookkeeping_count(), 3, "two totals and the idempotency record");
+                assert!(store.limited_bytes() < 2_000, "the records of deleted totals leave the room free");
             }
         }
     }
