@@ -167,7 +167,10 @@ impl Ttls {
                 |value: &TimedValue| value.cell_start() != Some(born) && self.is_in(value, other.span.born);
             let applies = other.span.born == born
                 || (other.span.born < born && self.values.iter().filter(depends).all(takes_over));
-            applies && (other.expiry.is_lifted || !may_be_collected(other.expiry.at, now))
+            // A writer removes its deadline when it writes the next one. That removal may not have
+            // arrived, and would leave the values with neither.
+            let will_stay = !self.is_repeated(other);
+            applies && will_stay && (other.expiry.is_lifted || !may_be_collected(other.expiry.at, now))
         };
         self.deadlines.iter().filter(is_substitute).collect()
     }
