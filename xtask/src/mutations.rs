@@ -28,7 +28,7 @@ const SIGXCPU: i32 = 24;
 const LIMIT: Duration = Duration::from_secs(7_200);
 
 /// Parts of the names of tests that fail whenever a seed takes another course, even a correct one.
-const NOT_DETECTING: [&str; 2] = ["known_fault_", "workload_reaches_every_situation"];
+const NOT_DETECTING: [&str; 1] = ["workload_reaches_every_situation"];
 
 const STEM_LETTERS: usize = 5;
 
