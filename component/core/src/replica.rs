@@ -246,7 +246,7 @@ impl Replica {
     /// Sends the current write batch without waiting for more writes.
     pub fn send_burst(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
-        if self.node.overlay.is_none() {
+        if self.node.overlay.is_none() && !self.node.is_batch_blocked() {
             self.node.flush(turn);
         }
         self.work(turn);
@@ -282,6 +282,9 @@ impl Replica {
         // Make the pending corrections and flush all local writes.
         self.corrections.make(&mut self.node, &mut self.idempotency, Timestamp(u64::MAX), turn);
         self.node.flush_all(turn);
+        if !self.node.has_stale_writes(turn.now) {
+            self.node.publish_unblocked(true);
+        }
     }
 
     /// Shuts down gracefully: sends all pending frames, transfers this replica's writer ids to a
@@ -300,6 +303,7 @@ impl Replica {
             self.node.flush_all(turn);
         }
         self.node.resend_failed(Timestamp(u64::MAX), turn);
+        self.node.publish_unblocked(true);
         let own = self.node.record();
         self.node.members.observe(&own, turn.now);
         self.node.announce(FrameBody::Heartbeat, turn);
@@ -346,6 +350,7 @@ impl Replica {
             // During the rest of their backoff, newer writes would overtake the failed ones.
             self.node.resend_failed(Timestamp(u64::MAX), turn);
         }
+        self.node.publish_unblocked(false);
         self.work(turn);
         self.effects(turn)
     }

@@ -1,11 +1,15 @@
 //! The outbox: batches local writes into frames, and keeps the frames for resending until the
 //! broker confirms them.
+//!
+//! A counter's total includes its writer's earlier increments. If the broker lost an atomic batch
+//! and accepted a later total, only the batch's increment would remain. Such a frame is therefore
+//! *held* until the batch is confirmed, and so are the frames after it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::effect::{Frame, FrameId, PublishOutcome, Receipt, Route};
 use crate::ids::clock::Stamp;
-use crate::ids::dot::Dot;
+use crate::ids::dot::{Dot, Seq};
 use crate::ids::intervals::DotSet;
 use crate::store::{CounterChange, WritePiece};
 use crate::time::Timestamp;
@@ -35,6 +39,8 @@ pub struct PendingWrite {
     pub included: Vec<Dot>,
     /// Whether the write may delete counter totals, rather than only replace its own.
     pub deletes_totals: bool,
+    /// Whether the write has several operations, which must become visible together.
+    pub is_atomic_batch: bool,
     /// The idempotency key of the request, if it had one.
     pub idempotency_key: Option<IdempotencyKey>,
     /// An upper bound on the encoded size of the write's delta.
@@ -52,9 +58,15 @@ impl PendingWrite {
             counts: Vec::new(),
             included: Vec::new(),
             deletes_totals: true,
+            is_atomic_batch: false,
             idempotency_key: None,
             wire_bytes,
         }
+    }
+
+    /// Iterates over the dots of the counter totals that the write has added to.
+    fn continued_totals(&self) -> impl Iterator<Item = Dot> + '_ {
+        self.counts.iter().filter_map(|count| Some(Dot { seq: Seq(count.former?.0), ..self.first }))
     }
 
     /// Iterates over the dots that the write created.
@@ -69,6 +81,8 @@ struct OutboxBatch {
     id: FrameId,
     writes: Vec<PendingWrite>,
     wire_bytes: usize,
+    /// The first ids of the unconfirmed frames with atomic batches whose totals it continues.
+    follows: BTreeSet<FrameId>,
 }
 
 /// An unconfirmed frame that must not be lost.
@@ -112,6 +126,11 @@ pub struct Outbox {
     unsettled: BTreeMap<FrameId, UnconfirmedFrame>,
     unsettled_bytes: usize,
     unsettled_writes: usize,
+    /// The dots of the atomic batches with increments in each unconfirmed frame, by its first id.
+    atomic_dots: BTreeMap<FrameId, DotSet>,
+    /// The frames in `unsettled` that are not published yet, oldest first, each with the frames
+    /// that it follows.
+    held: VecDeque<(FrameId, BTreeSet<FrameId>)>,
     /// The recipient of each unicast frame whose publish outcome is pending.
     addressed: BTreeMap<FrameId, String>,
     /// The former and the new id of each frame in the latest resend.
@@ -173,7 +192,15 @@ impl Outbox {
             Some(batch) => batch.id,
             None => self.next_id(),
         };
-        let batch = self.batch.get_or_insert_with(|| OutboxBatch { id, writes: Vec::new(), wire_bytes: 0 });
+        let batch = self.batch.get_or_insert_with(|| OutboxBatch {
+            id,
+            writes: Vec::new(),
+            wire_bytes: 0,
+            follows: BTreeSet::new(),
+        });
+        for total in written.continued_totals() {
+            batch.follows.extend(self.atomic_dots.iter().find(|(_, dots)| dots.contains(total)).map(|(id, _)| *id));
+        }
         batch.wire_bytes += written.wire_bytes;
         batch.writes.push(written);
         id
@@ -188,6 +215,33 @@ impl Outbox {
             Some(sent) if sent <= now => sent.plus_ms(burst_ms.into()),
             _ => now,
         })
+    }
+
+    /// Returns whether the batch would be held if it were sent now.
+    pub fn is_batch_blocked(&self) -> bool {
+        self.batch.as_ref().is_some_and(|batch| !self.held.is_empty() || self.awaits_any(&batch.follows))
+    }
+
+    fn awaits_any(&self, frames: &BTreeSet<FrameId>) -> bool {
+        frames.iter().any(|id| self.atomic_dots.contains_key(id))
+    }
+
+    /// Like [`Self::send_batch`], but returns no frame if that must be held.
+    pub fn send_or_hold_batch(&mut self, route: Route, body: Vec<u8>, now: Timestamp) -> Option<Frame> {
+        let blocked = self.batch.as_ref().filter(|_| self.is_batch_blocked()).map(|it| (it.id, it.follows.clone()));
+        let frame = self.send_batch(route, body, now);
+        self.held.extend(blocked);
+        self.held.is_empty().then_some(frame)
+    }
+
+    /// Returns the held frames that need not wait any longer, or all of them if `is_forced`.
+    pub fn take_unblocked(&mut self, is_forced: bool) -> Vec<Frame> {
+        let count = self.held.iter().take_while(|(_, follows)| is_forced || !self.awaits_any(follows)).count();
+        let frame = |(id, _)| {
+            let UnconfirmedFrame { route, body, .. } = self.unsettled.get(&id)?;
+            Some(Frame { id, route: route.clone(), body: body.clone(), ttl_ms: None })
+        };
+        self.held.drain(..count).filter_map(frame).collect()
     }
 
     /// Returns an upper bound on the encoded size of the batch, or 0 if there is none.
@@ -262,6 +316,9 @@ impl Outbox {
     }
 
     fn hold(&mut self, id: FrameId, unsettled: UnconfirmedFrame) {
+        for write in unsettled.writes.iter().filter(|write| write.is_atomic_batch && !write.counts.is_empty()) {
+            self.atomic_dots.entry(unsettled.first_id).or_default().extend(&write.dots);
+        }
         self.unsettled_bytes += unsettled.body.len();
         self.unsettled_writes += unsettled.writes.len();
         self.unsettled.insert(id, unsettled);
@@ -269,6 +326,7 @@ impl Outbox {
 
     fn release(&mut self, id: FrameId) -> Option<UnconfirmedFrame> {
         let unsettled = self.unsettled.remove(&id)?;
+        self.atomic_dots.remove(&unsettled.first_id);
         self.unsettled_bytes -= unsettled.body.len();
         self.unsettled_writes -= unsettled.writes.len();
         Some(unsettled)
@@ -321,10 +379,12 @@ impl Outbox {
         due.for_each(|at| *at = now.plus_ms(RESEND_MAX_MS));
     }
 
-    /// Stops resending the failed frames with local writes, and returns those writes, oldest first.
-    /// They count as unconfirmed until [`Self::drop_withheld`].
+    /// Stops sending the failed and the held frames with local writes, and returns those writes,
+    /// oldest first. They count as unconfirmed until [`Self::drop_withheld`].
     pub fn withhold_failed_writes(&mut self) -> Vec<PendingWrite> {
-        let mut failed: Vec<_> = self.unsettled.values_mut().filter(|it| it.has_failed_writes()).collect();
+        let held: BTreeSet<FrameId> = self.held.drain(..).map(|(id, _)| id).collect();
+        let is_unsent = |frame: &&mut UnconfirmedFrame| frame.has_failed_writes() || held.contains(&frame.first_id);
+        let mut failed: Vec<_> = self.unsettled.values_mut().filter(is_unsent).collect();
         failed.sort_by_key(|unsettled| unsettled.first_id);
         failed.iter_mut().for_each(|unsettled| (unsettled.resend_at, unsettled.is_withheld) = (None, true));
         failed.into_iter().flat_map(|unsettled| unsettled.writes.clone()).collect()
@@ -356,7 +416,7 @@ impl Outbox {
     /// batch.
     pub fn last_with_writes(&self) -> Option<FrameId> {
         let sent = self.unsettled.iter().rfind(|(_, unsettled)| !unsettled.writes.is_empty()).map(|(id, _)| *id);
-        self.batch.as_ref().map(|batch| batch.id).or(sent)
+        self.batch_id().or(self.held.back().map(|(id, _)| *id)).or(sent)
     }
 
     /// Returns the local write that created `dot` and its frame, if that is sent but unconfirmed.

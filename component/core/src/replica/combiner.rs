@@ -87,7 +87,7 @@ impl Combiner {
         // their clients, and other replicas may still lack them.
         let share = ReceivedShare { chunk, bytes, message };
         self.batch.add(share, &node.store, node.config.combine_ms, turn.now);
-        node.join(chunk, None, turn);
+        node.join_delta(chunk, None, turn);
         node.counts.shares += 1;
         if node.repair.is_partial() && from.root == node.store.root() {
             // A repair was left unfinished, but the sender's digest equals ours, so nothing is

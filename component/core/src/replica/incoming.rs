@@ -184,7 +184,7 @@ impl Replica {
             // so it stored them in its own inbox, and may have restarted since.
             if let Some(chunk) = self.node.resolve(link.chunk) {
                 self.node.make_room(&chunk, turn);
-                self.node.join(&chunk, None, turn);
+                self.node.join_delta(&chunk, None, turn);
             }
             return;
         }
@@ -202,7 +202,7 @@ impl Replica {
             match self.node.resolve(link.chunk) {
                 Some(chunk) => {
                     self.node.make_room(&chunk, turn);
-                    self.node.join(&chunk, Some(from), turn);
+                    self.node.join_delta(&chunk, Some(from), turn);
                     if let Some(overlay) = &mut self.node.overlay {
                         overlay.knows(from, chunk.parts.iter().map(|part| part.writer));
                     }

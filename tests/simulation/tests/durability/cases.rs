@@ -6,6 +6,7 @@ mod expiring_values;
 mod failed_frames;
 mod folded_ttls;
 mod late_ttls;
+mod missed_deletions;
 mod retries;
 
 use dayfly_core::config::Config;

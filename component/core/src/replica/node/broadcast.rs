@@ -103,8 +103,26 @@ impl Node {
             BroadcastMode::Overlaid => return self.flush_overlay(turn),
         };
         let body = self.encode(body, turn);
-        let frame = self.outbox.send_batch(route, body, turn.now);
-        self.publish(frame);
+        let frame = match self.keeps_order() {
+            true => Some(self.outbox.send_batch(route, body, turn.now)),
+            false => self.outbox.send_or_hold_batch(route, body, turn.now),
+        };
+        frame.into_iter().for_each(|frame| _ = self.publish(frame));
+    }
+
+    /// Returns whether frames need not be held. A bucket never stores one without its predecessors.
+    fn keeps_order(&self) -> bool {
+        self.bucket.is_some()
+    }
+
+    /// Returns whether the pending batch waits for a confirm. More writes can join it meanwhile.
+    pub fn is_batch_blocked(&self) -> bool {
+        !self.keeps_order() && self.outbox.is_batch_blocked()
+    }
+
+    /// Publishes the held frames that need not wait any longer, or all of them if `is_forced`.
+    pub fn publish_unblocked(&mut self, is_forced: bool) {
+        self.outbox.take_unblocked(is_forced).into_iter().for_each(|frame| _ = self.publish(frame));
     }
 
     /// Sends the batch of local writes and, in an overlay, the writes that are queued for
@@ -221,6 +239,7 @@ impl Node {
     pub fn batch_due(&self, now: Timestamp) -> Option<Timestamp> {
         match &self.overlay {
             Some(overlay) => self.outbox.batch_dots().and(overlay.turn_at()),
+            None if self.is_batch_blocked() => None,
             None if self.outage.silent_since(now).is_some() => self.outbox.batch_due(OUTAGE_BURST_MS, now),
             None => self.outbox.batch_due(self.config.burst_ms, now),
         }

@@ -12,13 +12,17 @@ impl Node {
         if self.overlay.is_some() {
             let chunk = writes.into_chunk();
             self.make_room(&chunk, turn);
-            self.join(&chunk, None, turn);
-            return;
+            return self.join_delta(&chunk, None, turn);
+        }
+        // A bucket's log has no gaps, and no repair would complete a postponed removal.
+        if self.bucket.is_none() {
+            self.store.postpone_ttl_removals();
         }
         while let Some(chunk) = writes.read_some() {
             self.observe_clocks(chunk, turn);
             self.store.join(chunk);
         }
+        self.store.remove_unneeded_ttls();
         self.apply_folds();
         self.recent_roots.note(self.store.root());
     }
@@ -55,6 +59,16 @@ impl Node {
         let changed = self.store.join(chunk).changed();
         self.recent_roots.note(self.store.root());
         changed
+    }
+
+    /// Like [`Self::join`], for a peer's new writes, which may follow some that were lost.
+    pub fn join_delta(&mut self, chunk: &Chunk, from: Option<&str>, turn: &Turn<'_>) {
+        self.observe_clocks(chunk, turn);
+        self.queue_for_neighbours(chunk, from, turn);
+        self.store.postpone_ttl_removals();
+        self.store.join(chunk);
+        self.store.remove_unneeded_ttls();
+        self.recent_roots.note(self.store.root());
     }
 
     pub fn observe_clocks(&mut self, chunk: &Chunk, turn: &Turn<'_>) {

@@ -75,11 +75,17 @@ fn last_set(generation: &[Deadline]) -> Option<Deadline> {
 impl Ttls {
     /// Returns the TTL entries of an item or a whole key, without its values.
     pub(super) fn decode(store: &Store, cell: &Cell, element: &[u8]) -> Self {
+        Self::decode_without(store, cell, element, &DotSet::default())
+    }
+
+    /// Like [`Self::decode`], as if the entries `omitted` had been removed.
+    pub(super) fn decode_without(store: &Store, cell: &Cell, element: &[u8], omitted: &DotSet) -> Self {
         let is_key = cell.is_whole_collection(element);
         let (mut deadlines, mut covers, mut listed) = (Vec::new(), Vec::new(), Vec::new());
         for entry in store.metadata_entries(cell, element) {
             let (dot, payload) = (store.dot(entry), store.payload(entry));
             match ExpiryPayload::of_payload(payload) {
+                _ if omitted.contains(dot) => {}
                 ExpiryPayload::Deadline(expiry, span) => deadlines.push(Deadline {
                     dot,
                     expiry,
