@@ -23,13 +23,11 @@ pub enum Task<H: Host> {
     /// response to [`crate::Driver::respond_after`]. If the request [needs exclusive access to a
     /// bounded counter](crate::awaits_lease), pass the request to [`crate::Driver::park`] instead.
     Invoke(H::Request),
-    /// Call `leases.reconnected`, if the component exports it, to report that the broker connection
-    /// is back.
+    /// Call `leases.reconnected` to report that the broker connection is back.
     Reconnected,
-    /// Call `log-check.doubt`, if the component exports it, to report that the broker log may be
-    /// incomplete.
+    /// Call `log-check.doubt` to report that the broker log may be incomplete.
     DoubtLog,
-    /// Call `bursts.send`, if the component exports it, to send the writes batched so far.
+    /// Call `bursts.send` to send the writes batched so far.
     SendBurst,
     /// Query the number of unconfirmed writes (`unsettled` in `GET /v1/status`) and pass it to
     /// [`crate::Driver::unsent`].

@@ -21,7 +21,7 @@ pub async fn follow(query: impl AsyncFn() -> Vec<StatusMetrics>) {
         let statuses = query().await;
         // Without an awake replica there is no new information, so keep the previous state.
         if !statuses.is_empty() {
-            let usages: Vec<_> = statuses.iter().filter_map(|status| status.usage).collect();
+            let usages: Vec<_> = statuses.iter().map(|status| status.usage).collect();
             usage_warnings.note(&usages).iter().for_each(|warning| warn!("{warning}"));
             let off = statuses.into_iter().flat_map(|status| status.clocks_off);
             note(&mut reported, off).iter().for_each(|change| warn!("{change}"));

@@ -23,21 +23,17 @@ pub struct StatusMetrics {
     pub keys: u64,
     pub writers: u64,
     pub store_bytes: u64,
-    pub full: Option<bool>,
-    /// Memory usage, or `None` if the component is too old to report it.
-    pub usage: Option<UsageMetrics>,
+    pub full: bool,
+    pub usage: UsageMetrics,
     pub unsettled: u64,
     pub repair: RepairMetrics,
     pub dropped: BTreeMap<String, u64>,
     /// The peers whose clock skew from this replica exceeds the tolerance.
     pub clocks_off: Vec<SkewedPeer>,
-    /// Statistics on folding, or `None` if the component is too old to report them.
-    pub folding: Option<FoldingMetrics>,
-    /// Statistics on materialized views. `views`, `triggers` and `leases` are `None` if the
-    /// component is too old to report them.
-    pub views: Option<ViewMetrics>,
-    pub triggers: Option<TriggerMetrics>,
-    pub leases: Option<LeaseMetrics>,
+    pub folding: FoldingMetrics,
+    pub views: ViewMetrics,
+    pub triggers: TriggerMetrics,
+    pub leases: LeaseMetrics,
 }
 
 /// A replica's memory usage by category, and the limits on it, in bytes.
@@ -52,14 +48,14 @@ pub struct UsageMetrics {
     pub caller_keys_limit: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct ViewMetrics {
     count: u64,
     bytes: u64,
     filling: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct TriggerMetrics {
     waiting: u64,
     due: u64,
@@ -67,14 +63,14 @@ pub struct TriggerMetrics {
     failed: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct LeaseMetrics {
     open: u64,
     granted: u64,
     refused: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct FoldingMetrics {
     folded: u64,
     until: u64,
@@ -120,7 +116,7 @@ pub struct ObservedReplica {
 
 impl ObservedReplica {
     fn folding(&self) -> Option<&FoldingMetrics> {
-        self.status.as_ref()?.folding.as_ref()
+        Some(&self.status.as_ref()?.folding)
     }
 }
 
@@ -166,39 +162,39 @@ const FAMILIES: &[Family] = families! {
         "Writer ids that the replica took over from replicas that left.";
     "dayfly_store_bytes" Sum, seen => seen.status.as_ref()?.store_bytes as f64;
         "Estimated memory used by the state.";
-    "dayfly_store_limit_bytes" Sum, seen => seen.status.as_ref()?.usage?.limit as f64;
+    "dayfly_store_limit_bytes" Sum, seen => seen.status.as_ref()?.usage.limit as f64;
         "The combined size of data, automatic idempotency keys and writer metadata at which new items are rejected.";
-    "dayfly_store_full" Greatest, seen => f64::from(seen.status.as_ref()?.full?);
+    "dayfly_store_full" Greatest, seen => f64::from(seen.status.as_ref()?.full);
         "1 if the store is within 1 % of its limit or beyond it, and otherwise 0.";
-    "dayfly_data_bytes" Sum, seen => seen.status.as_ref()?.usage?.data as f64;
+    "dayfly_data_bytes" Sum, seen => seen.status.as_ref()?.usage.data as f64;
         "Memory used by keys, including their values and TTLs.";
-    "dayfly_writer_bytes" Sum, seen => seen.status.as_ref()?.usage?.writers as f64;
+    "dayfly_writer_bytes" Sum, seen => seen.status.as_ref()?.usage.writers as f64;
         "Memory used by writer metadata.";
-    "dayfly_sequenced_key_bytes" Sum, seen => seen.status.as_ref()?.usage?.sequenced_keys as f64;
+    "dayfly_sequenced_key_bytes" Sum, seen => seen.status.as_ref()?.usage.sequenced_keys as f64;
         "Memory used by the automatic idempotency keys of client libraries.";
-    "dayfly_caller_key_bytes" Sum, seen => seen.status.as_ref()?.usage?.caller_keys as f64;
+    "dayfly_caller_key_bytes" Sum, seen => seen.status.as_ref()?.usage.caller_keys as f64;
         "Memory used by caller-chosen idempotency keys.";
-    "dayfly_caller_key_limit_bytes" Sum, seen => seen.status.as_ref()?.usage?.caller_keys_limit as f64;
+    "dayfly_caller_key_limit_bytes" Sum, seen => seen.status.as_ref()?.usage.caller_keys_limit as f64;
         "The memory budget for caller-chosen idempotency keys.";
-    "dayfly_views" Greatest, seen => seen.status.as_ref()?.views?.count as f64;
+    "dayfly_views" Greatest, seen => seen.status.as_ref()?.views.count as f64;
         "Views that are defined.";
-    "dayfly_view_bytes" Sum, seen => seen.status.as_ref()?.views?.bytes as f64;
+    "dayfly_view_bytes" Sum, seen => seen.status.as_ref()?.views.bytes as f64;
         "Estimated memory used by view results.";
-    "dayfly_views_filling" Greatest, seen => seen.status.as_ref()?.views?.filling as f64;
+    "dayfly_views_filling" Greatest, seen => seen.status.as_ref()?.views.filling as f64;
         "Views that have not caught up with their sources yet.";
-    "dayfly_triggers_waiting" Greatest, seen => seen.status.as_ref()?.triggers?.waiting as f64;
+    "dayfly_triggers_waiting" Greatest, seen => seen.status.as_ref()?.triggers.waiting as f64;
         "Triggers whose threshold has not been reached.";
-    "dayfly_triggers_due" Greatest, seen => seen.status.as_ref()?.triggers?.due as f64;
+    "dayfly_triggers_due" Greatest, seen => seen.status.as_ref()?.triggers.due as f64;
         "Triggers that have reached their threshold but have not completed.";
-    "dayfly_triggers_fired_total" Sum, seen => seen.status.as_ref()?.triggers?.fired as f64;
+    "dayfly_triggers_fired_total" Sum, seen => seen.status.as_ref()?.triggers.fired as f64;
         "Triggers that the replica has executed.";
-    "dayfly_triggers_failed_total" Sum, seen => seen.status.as_ref()?.triggers?.failed as f64;
+    "dayfly_triggers_failed_total" Sum, seen => seen.status.as_ref()?.triggers.failed as f64;
         "Failed attempts by the replica to execute a trigger.";
-    "dayfly_leases_open" Sum, seen => seen.status.as_ref()?.leases?.open as f64;
+    "dayfly_leases_open" Sum, seen => seen.status.as_ref()?.leases.open as f64;
         "Bounded counter decrements that are waiting for a counter lease.";
-    "dayfly_leases_granted_total" Sum, seen => seen.status.as_ref()?.leases?.granted as f64;
+    "dayfly_leases_granted_total" Sum, seen => seen.status.as_ref()?.leases.granted as f64;
         "Leases (exclusive claims) on bounded counters that resulted in a decrement.";
-    "dayfly_leases_refused_total" Sum, seen => seen.status.as_ref()?.leases?.refused as f64;
+    "dayfly_leases_refused_total" Sum, seen => seen.status.as_ref()?.leases.refused as f64;
         "Decrements rejected because the counter was too low or no counter lease was available.";
     "dayfly_unsettled_frames" Sum, seen => seen.report.unsettled as f64;
         "Frames that the broker has neither confirmed nor rejected yet.";

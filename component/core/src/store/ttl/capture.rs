@@ -115,9 +115,8 @@ impl Ttls {
         !orphaned.is_empty()
     }
 
-    fn is_orphaned(&self, store: &Store, cell: &Cell, CoverEntry { dot, cover }: &CoverEntry) -> bool {
-        let is_capture = cover.is_weak && !dot.writer.merges_ttls();
-        self.generation(cover.time).filter(|_| is_capture).is_some_and(|Deadline { span, .. }| {
+    fn is_orphaned(&self, store: &Store, cell: &Cell, entry: &CoverEntry) -> bool {
+        self.generation(entry.cover.time).filter(|_| entry.is_capture).is_some_and(|Deadline { span, .. }| {
             !self.values.iter().any(|value| value.was_put_in(span.born))
                 && self.founder(store, cell, span.born).is_none()
         })

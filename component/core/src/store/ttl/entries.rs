@@ -26,6 +26,7 @@ pub struct Deadline {
     pub(super) follows_write: bool,
     /// Whether it has the encoding without a span, which only earlier releases wrote.
     pub(super) is_plain: bool,
+    pub(super) reach: Reach,
 }
 
 /// An entry that holds a cover.
@@ -33,6 +34,19 @@ pub struct Deadline {
 pub(super) struct CoverEntry {
     pub(super) dot: Dot,
     pub(super) cover: Cover,
+    /// Whether it lapses when its generation loses the values that requests put in it (rule 8).
+    pub(super) is_capture: bool,
+    pub(super) reach: Reach,
+}
+
+/// Which values an entry stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// Those that the rules name.
+    Exact,
+    /// Also any earlier value of the same writer. Such a deadline need not directly follow a value,
+    /// and also applies to a total from before the counter's first TTL.
+    AllEarlier,
 }
 
 /// One of the things that a cover lists.
@@ -84,6 +98,7 @@ impl Ttls {
         let (mut deadlines, mut covers, mut listed) = (Vec::new(), Vec::new(), Vec::new());
         for entry in store.metadata_entries(cell, element) {
             let (dot, payload) = (store.dot(entry), store.payload(entry));
+            let reach = earlier::reach_of(dot.writer);
             match ExpiryPayload::of_payload(payload) {
                 _ if omitted.contains(dot) => {}
                 ExpiryPayload::Deadline(expiry, span) => deadlines.push(Deadline {
@@ -92,12 +107,14 @@ impl Ttls {
                     span: span.unwrap_or_else(|| earlier::inferred_span(dot.writer, expiry)),
                     follows_write: is_key || !is_conditional(payload),
                     is_plain: span.is_none(),
+                    reach,
                 }),
                 ExpiryPayload::Cover(cover) => {
                     if is_key || !cover.is_marker() {
                         listed.extend(cover.listed.iter().map(|it| Listing { listed: *it, cover: covers.len() }));
                     }
-                    covers.push(CoverEntry { dot, cover });
+                    let is_capture = cover.is_weak && reach == Reach::Exact;
+                    covers.push(CoverEntry { dot, cover, is_capture, reach });
                 }
             }
         }
@@ -139,7 +156,7 @@ impl Ttls {
         let candidates = later.take_while(move |(it, _)| *it == dot || (self.is_key && it.writer == dot.writer));
         let stands_for_it = move |(listed, entry): &(Dot, &CoverEntry)| {
             *listed == dot
-                || entry.dot.writer.merges_ttls()
+                || entry.reach == Reach::AllEarlier
                 || self.own_deadline(dot).is_none_or(|own| *listed <= own.dot)
         };
         candidates.filter(stands_for_it).map(|(_, entry)| entry)

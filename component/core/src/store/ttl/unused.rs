@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::entries::{CoverEntry, Deadline};
+use super::entries::{CoverEntry, Deadline, Reach};
 use super::{GRACE_MS, TimedValue, Ttls};
 use crate::ids::dot::{Dot, Seq};
 use crate::store::Store;
@@ -32,7 +32,7 @@ impl From<&Deadline> for TtlEntry {
 }
 
 impl From<&CoverEntry> for TtlEntry {
-    fn from(CoverEntry { dot, cover }: &CoverEntry) -> Self {
+    fn from(CoverEntry { dot, cover, .. }: &CoverEntry) -> Self {
         Self { dot: *dot, start: cover.time, at: cover.review_at }
     }
 }
@@ -76,14 +76,15 @@ impl Ttls {
     /// removal alone would be taken for a deletion.
     pub fn values_of_entry(&self, dot: Dot) -> Vec<Dot> {
         use DataType::{DwFlag, EwFlag, LwwRegister, MvRegister, OrSet, RwSet};
-        if self.is_key || self.leaf.is_counter() || dot.writer.merges_ttls() {
+        if self.is_key || self.leaf.is_counter() {
             return Vec::new();
         }
         let always_writes = matches!(self.leaf, LwwRegister | MvRegister | EwFlag | DwFlag | OrSet | RwSet);
-        let follows_value = always_writes && self.deadlines.iter().any(|it| it.dot == dot && it.follows_write);
-        let listed = self.covers.iter().filter(|entry| entry.dot == dot).flat_map(|entry| &entry.cover.listed);
+        let follows_value = always_writes
+            && self.deadlines.iter().any(|it| it.dot == dot && it.follows_write && it.reach == Reach::Exact);
+        let cover = self.covers.iter().find(|entry| entry.dot == dot && entry.reach == Reach::Exact);
         let written = follows_value.then(|| Dot { seq: Seq(dot.seq.0 - 1), ..dot });
-        listed.filter_map(|listed| listed.value()).chain(written).collect()
+        cover.into_iter().flat_map(|entry| entry.cover.values()).chain(written).collect()
     }
 
     /// Iterates over the entries that stand for values which may still arrive.
@@ -103,7 +104,7 @@ impl Ttls {
         }
         let is_founding = |cover: &Cover| cover.time < cover.review_at && !cover.is_weak && !cover.is_fallback();
         let emptied = self.covers.iter().filter(|entry| is_founding(&entry.cover));
-        emptied.map(|CoverEntry { dot, cover }| (*dot, Cover { review_at: cover.time, ..cover.clone() })).collect()
+        emptied.map(|CoverEntry { dot, cover, .. }| (*dot, Cover { review_at: cover.time, ..cover.clone() })).collect()
     }
 
     /// Returns the entries of a TTL that was removed so long ago that no write under it can still

@@ -1,7 +1,7 @@
 //! Finds the generation of one value, and the TTL that applies to it.
 
 use super::Ttls;
-use super::entries::{CoverEntry, Deadline};
+use super::entries::{CoverEntry, Deadline, Reach};
 use crate::ids::dot::Dot;
 use crate::time::Timestamp;
 use crate::values::payload::listed::Listed;
@@ -52,8 +52,8 @@ impl Ttls {
     /// Evaluates the value `dot`, which need not be live.
     pub fn value(&self, dot: Dot, cell_generation: u64, now: Timestamp) -> TimedValue {
         // The totals from before a counter's first TTL are listed by a cover, and have no deadline.
-        let is_unbound = self.leaf.is_counter() && !self.is_key && cell_generation == 0 && !dot.writer.merges_ttls();
-        let own = self.own_deadline(dot).filter(|_| !is_unbound);
+        let is_unbound = self.leaf.is_counter() && !self.is_key && cell_generation == 0;
+        let own = self.own_deadline(dot).filter(|own| !is_unbound || own.reach == Reach::AllEarlier);
         let mut value = TimedValue {
             dot,
             cell_generation,
