@@ -1,5 +1,7 @@
 //! Unit tests for the requesting side of repair: retries, held-back removals and bootstrap.
 
+mod equal_digests;
+
 use std::rc::Rc;
 
 use super::*;
