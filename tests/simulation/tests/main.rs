@@ -3,6 +3,7 @@
 
 mod bootstrap;
 mod bucket;
+mod bucket_probes;
 mod clocks;
 mod combining;
 mod costs;

@@ -1,13 +1,19 @@
 //! One example of each way in which an acknowledged write could be lost.
 
+mod absent_peers;
 mod deleted_counters;
 mod deleted_ttls;
 mod expiring_values;
 mod failed_frames;
+mod folded_retries;
 mod folded_ttls;
+mod late_deletions;
 mod late_ttls;
 mod missed_deletions;
 mod retries;
+mod rewritten_keys;
+mod unseen_attempts;
+mod withheld_writes;
 
 use dayfly_core::config::Config;
 use dayfly_core::http::Request;
