@@ -154,7 +154,7 @@ impl Replica {
 
     fn slice(&self, cursor: Option<&str>, max_bytes: usize, turn: &mut Turn<'_>) -> Slice {
         let rest = DotRange { high: cursor.and_then(parse_cursor).unwrap_or(DotRange::ALL.high), ..DotRange::ALL };
-        // A writer would take a frame that lacks one of its former totals for a deletion.
+        // The removals follow the last slice, in a snapshot that takes far fewer bytes.
         let live = self.node.store.live_dots();
         let covers = self.node.store.split_down(rest, Some(&live), max_bytes).next().unwrap_or(rest);
         let body = self.node.encode(FrameBody::Delta(self.node.store.chunk(covers, Some(&live))), turn);
