@@ -121,7 +121,8 @@ impl Ttls {
         deadlines.sort_by_key(|deadline| deadline.dot);
         listed.sort_unstable();
         let (generations, values, hidden) = (generations(&deadlines), Vec::new(), DotSet::default());
-        Self { leaf: cell.leaf, is_key, deadlines, covers, listed, generations, values, hidden }
+        let removed_start = store.removed_start(cell, element);
+        Self { leaf: cell.leaf, is_key, deadlines, covers, listed, generations, removed_start, values, hidden }
     }
 
     /// Returns the deadline that applies to the generation that began at `time`.

@@ -1,10 +1,11 @@
 //! A deleted TTL stays deleted when no replica that saw the race is left.
 
+use dayfly_core::config::Config;
 use dayfly_simulation::node::SimNodeId;
 use serde_json::{Value, json};
 
 use super::{Pair, writes_around_a_deletion};
-use crate::{join, status};
+use crate::{AWAKE_MS, join, status};
 
 impl Pair {
     /// Writes and suspends the replica. Returns the frames, for the caller to deliver.
@@ -153,4 +154,22 @@ fn ivar_keeps_its_ttl_when_a_concurrent_value_is_deleted() {
     assert_eq!(pair.read(active, "ivar"), "first");
     pair.run(20_000);
     assert_eq!(pair.read(active, "ivar"), Value::Null);
+}
+
+#[test]
+fn stale_expire_spares_the_next_value_if_a_faster_clock_began_the_deleted_ttl() {
+    let mut pair = Pair::new();
+    let config = Config { name: Some("ahead".into()), ..pair.cluster.plan.config.clone() };
+    let (active, other, ahead) = (pair.active, pair.other, pair.cluster.start(config, 500).expect("a start"));
+    pair.cluster.wake(ahead, AWAKE_MS).expect("a wake");
+    pair.run(2_000);
+    pair.write(ahead, "lwwregister", &[json!({"set": 1, "expires_in": 50})]);
+    pair.cluster.disconnect(other);
+    pair.write(active, "lwwregister", &[json!({"delete": true})]);
+    pair.write(active, "lwwregister", &[json!({"set": 2, "expires_in": 100})]);
+    pair.run(1_000);
+    pair.write(other, "lwwregister", &[json!({"expire": true, "expires_in": 10})]);
+    pair.cluster.reconnect(other);
+    pair.run(20_000);
+    assert_eq!(pair.read_both("lwwregister"), [2, 2]);
 }

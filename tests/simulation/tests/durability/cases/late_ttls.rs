@@ -30,3 +30,17 @@ fn extension_outlives_the_folding_of_the_total_that_it_was_set_on() {
         assert_eq!([active, late].map(|it| pair.read(it, "gcounter")), [5, 5], "{extension}");
     }
 }
+
+#[test]
+fn captured_item_does_not_return_when_an_item_with_its_own_ttl_is_collected() {
+    let mut pair = Pair::new();
+    let (active, other) = (pair.active, pair.other);
+    pair.cluster.disconnect(other);
+    pair.write(active, "orset", &[json!({"add": [1], "expires_in": 20}), json!({"expire": true, "expires_in": 30})]);
+    pair.write(other, "orset", &[json!({"add": [2]})]);
+    pair.cluster.reconnect(other);
+    pair.run(31_000);
+    assert_eq!(pair.read_both("orset"), [Value::Null, Value::Null]);
+    pair.run(60_000);
+    assert_eq!(pair.read_both("orset"), [Value::Null, Value::Null], "after the collection");
+}

@@ -83,3 +83,10 @@ fn new_ttl_is_reported_although_a_faster_clock_began_the_deleted_one() {
     trio.write(2, 2).delete(0).write_for(0, 4, 100).merge();
     assert_eq!((trio.numbers(), trio.deadline()), (vec![2, 4], Some(102)));
 }
+
+#[test]
+fn stale_expire_spares_a_value_whose_ttl_began_in_the_same_millisecond() {
+    let mut trio = Trio::new(MvRegister);
+    trio.write_for(0, 1, 50).merge().delete(0).write_for(0, 2, 100).at(1).expire(1, 9).merge();
+    assert_eq!((trio.at(20).numbers(), trio.deadline()), (vec![2], Some(100)));
+}
