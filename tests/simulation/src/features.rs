@@ -30,4 +30,4 @@ mod watching;
 mod writes;
 
 pub use report::{FeatureReport, Rule, Situation};
-pub use scenario::{replay_without_renewals, run_bucket_seeds, run_copying_seeds, run_home_seeds, run_seeds};
+pub use scenario::{run_copying_seeds, run_home_seeds, run_seeds};

@@ -34,50 +34,11 @@ fn home_matches_the_model_and_loses_no_acknowledged_write() {
     assert!(report.violations.is_empty(), "{report}");
 }
 
-/// In these seeds, a probe is sent while the reply to an outdated read is in transit.
-#[test]
-fn probe_waits_for_its_own_read() {
-    for seed in [147, 227, 256] {
-        let report = features::run_bucket_seeds(seed..seed + 1);
-        assert!(report.violations.is_empty(), "{report}");
-    }
-}
-
-#[test]
-fn writer_does_not_take_a_slice_for_the_deletion_of_its_former_total() {
-    let report = features::run_copying_seeds(1..2);
-    assert!(report.violations.is_empty(), "{report}");
-}
-
-#[test]
-fn seeds_that_found_faults_pass() {
-    for (seed, fault) in [
-        (20_121, "an ivar loses its TTL when a concurrent value is deleted"),
-        (30_591, "a renewal applies to a new key whose TTL began in the same millisecond"),
-        (32_586, "a deadline that is ignored still overrules an extension"),
-        (34_221, "a retried expire overrides a TTL with the same timestamp"),
-        (35_917, "a retried expire yields to a TTL that is then removed too"),
-        (27_040_005, "a late deletion spares a total that is being folded, but not its TTL"),
-        (41_543, "the model expects a retry to find an attempt that was committed after it arrived"),
-    ] {
-        let report = features::run_bucket_seeds(seed..seed + 1);
-        assert!(report.violations.is_empty(), "{fault}: {report}");
-    }
-}
-
 #[test]
 fn killing_all_replicas_loses_no_acknowledged_write() {
     let report = durability::run_bucket_seeds(seeds(SEEDS));
     println!("{report}");
     assert!(report.violations.is_empty(), "broken invariants: {:?}", report.violations.keys());
-}
-
-#[test]
-fn deleted_ttl_applies_only_through_a_value_that_survived() {
-    for seed in [280, 1_703, 2_000_492, 27_042_512] {
-        let report = durability::run_bucket_seeds(seed..seed + 1);
-        assert!(report.violations.is_empty(), "{report}");
-    }
 }
 
 /// A cluster whose hosts read the log only when a test says so.

@@ -39,7 +39,6 @@ impl FeatureScenario<'_> {
             return Ok(());
         }
         self.report.count(Situation::ExportWithTtls, export.to_string().contains("expires_at"));
-        // The copy draws no numbers from the scenario's RNG, so that recorded seeds stay valid.
         let mut turn = Turn { now: Timestamp(self.clock(node)), chance: &mut || 7 };
         let (mut copy, _) = Replica::start(Config { bootstrap_ms: 0, ..Config::with_defaults("copy") }, &mut turn)?;
         copy.wake(turn.now.plus_ms(1_000), &mut turn);

@@ -83,32 +83,24 @@ pub struct FeatureScenario<'m> {
 /// With `earlier`, each cluster starts with replicas of that version, runs both versions for a
 /// third of the steps, and then completes the upgrade.
 pub fn run_seeds(seeds: Range<u64>, earlier: Option<&dyn InstanceFactory>) -> FeatureReport {
-    run_all(seeds, Variant { earlier, renewed_keys: RENEWED_KEYS, ..Variant::default() })
+    run_all(seeds, Variant { earlier, ..Variant::default() })
 }
 
-/// Like [`run_seeds`], with a bucket in place of the broker.
-pub fn run_bucket_seeds(seeds: Range<u64>) -> FeatureReport {
-    run_all(seeds, Variant { renewed_keys: RENEWED_KEYS, has_bucket: true, ..Variant::default() })
-}
-
-/// Like [`run_bucket_seeds`], but in some runs the state must be copied in slices.
+/// Like [`run_seeds`], with a bucket in place of the broker. In some runs the state must be copied
+/// in slices.
 pub fn run_copying_seeds(seeds: Range<u64>) -> FeatureReport {
-    run_all(
-        seeds,
-        Variant { renewed_keys: RENEWED_KEYS, has_bucket: true, may_lose_snapshots: true, ..Variant::default() },
-    )
+    run_all(seeds, Variant { has_bucket: true, may_lose_snapshots: true, ..Variant::default() })
 }
 
-/// Like [`run_bucket_seeds`], with a home as the bucket.
+/// Like [`run_seeds`], with a home in place of the broker.
 pub fn run_home_seeds(seeds: Range<u64>) -> FeatureReport {
-    run_all(seeds, Variant { renewed_keys: RENEWED_KEYS, has_bucket: true, is_home: true, ..Variant::default() })
+    run_all(seeds, Variant { has_bucket: true, is_home: true, ..Variant::default() })
 }
 
 /// What a seed does not decide about its run.
 #[derive(Clone, Copy, Default)]
 struct Variant<'m> {
     earlier: Option<&'m dyn InstanceFactory>,
-    renewed_keys: usize,
     has_bucket: bool,
     may_lose_snapshots: bool,
     is_home: bool,
@@ -118,12 +110,6 @@ fn run_all(seeds: Range<u64>, variant: Variant<'_>) -> FeatureReport {
     let mut total = FeatureReport::default();
     in_parallel(seeds, |seed| run_seed(seed, variant)).into_iter().for_each(|it| total.merge(it));
     total
-}
-
-/// Replays a seed that found a bug in a run without `expire` requests. Any additional request would
-/// change its course.
-pub fn replay_without_renewals(seed: u64) -> FeatureReport {
-    run_seed(seed, Variant::default())
 }
 
 /// Runs one seed. If it finds a violation on a key, runs it again to add that key's stored entries
@@ -187,7 +173,7 @@ fn draw_plan(rng: &mut SimRng) -> SimPlan {
 }
 
 impl<'m> FeatureScenario<'m> {
-    fn new(seed: u64, Variant { earlier, renewed_keys, has_bucket, may_lose_snapshots, is_home }: Variant<'m>) -> Self {
+    fn new(seed: u64, Variant { earlier, has_bucket, may_lose_snapshots, is_home }: Variant<'m>) -> Self {
         let mut rng = SimRng::new(seed, "features");
         let mut plan = draw_plan(&mut rng);
         if has_bucket {
@@ -213,7 +199,7 @@ impl<'m> FeatureScenario<'m> {
                 keys.push(ModelKey::draw(&mut rng, keys.len(), data_type, &mut items));
             }
         }
-        let renewed = (KEYS..KEYS + renewed_keys).map(|index| RenewedKey::draw(&mut rng, index, &mut items)).collect();
+        let renewed = (KEYS..KEYS + RENEWED_KEYS).map(|index| RenewedKey::draw(&mut rng, index, &mut items)).collect();
         let is_lossy = plan.loss > 0;
         let cluster = SimCluster::new(seed, plan, earlier.unwrap_or(&CoreFactory));
         Self {
@@ -284,7 +270,7 @@ impl<'m> FeatureScenario<'m> {
     /// Sends up to two requests for the `renewed` key whose turn it is.
     fn renewal_step(&mut self, step: u64) -> Result<()> {
         let awake = self.cluster.in_phase(SimNodePhase::Awake);
-        if self.renewed.is_empty() || awake.is_empty() {
+        if awake.is_empty() {
             return Ok(());
         }
         for _ in 0..pick(&mut self.rng, &[0, 0, 0, 0, 1, 1, 1, 2]) {
