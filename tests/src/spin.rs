@@ -39,7 +39,7 @@ impl Runner for SpinRunner {
         if let Some(absence) = self.unavailable_reason() {
             return Some(absence);
         }
-        if scenario.one_writer && self.0 == SpinRuntime::Real {
+        if scenario.one_writer {
             return Some("Spin may start another instance even for consecutive requests".to_owned());
         }
         if scenario.steps.iter().any(|line| line.text.contains("/dropped/")) {

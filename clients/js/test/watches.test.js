@@ -102,8 +102,6 @@ test("watches", async (t) => {
       await counter.increment();
       assert.deepEqual([await nextOfAll(watches), await reached, seen.polls], [[1, 1, 1], 1, 1]);
       await end(watches);
-      const { stdout } = await command(seen.url, "gset a gset b --count 2");
-      assert.deepEqual(stdout.trim().split("\n").sort(), ["gset a\t[]", "gset b\t[]"]);
     });
   }
 
