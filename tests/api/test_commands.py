@@ -103,7 +103,7 @@ def test_every_command_gets_through(run, tmp_path):
     run("delete", "gcounter", KEY, *SIGNED)
     run("get", "gcounter", KEY, *SIGNED, code=4)
     assert "local-1" in run("members", *SIGNED)
-    report = run("conformance", "--filter", "describes_itself", "--wake", "URL", "--json", *SIGNED)
+    report = run("conformance", "--filter", "openapi_document_is_served", "--wake", "URL", "--json", *SIGNED)
     assert json.loads(report)["passed"] == 1
 
 

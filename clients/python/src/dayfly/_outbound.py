@@ -3,6 +3,7 @@
 import os
 import ssl
 from collections.abc import Sequence
+from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from typing import Any
 from urllib.request import getproxies, proxy_bypass
@@ -14,9 +15,16 @@ _LOOPBACK = ("127.0.0.0/8", "::1", "::ffff:127.0.0.0/104")
 
 def tls_context() -> ssl.SSLContext:
     """Trusts the public roots, and also those that the environment names."""
+    # gevent replaces the class, in a preloading server only after the fork.
+    return _load_context(ssl.SSLContext, os.environ.get("SSL_CERT_FILE"), os.environ.get("SSL_CERT_DIR"))
+
+
+@lru_cache(maxsize=1)
+def _load_context(_kind: object, file: str | None, directory: str | None) -> ssl.SSLContext:
+    """Certificates load slowly, so all clients share one context."""
     context = httpx.create_ssl_context(trust_env=False)
-    for variable, argument in (("SSL_CERT_FILE", "cafile"), ("SSL_CERT_DIR", "capath")):
-        if path := os.environ.get(variable):
+    for variable, argument, path in (("SSL_CERT_FILE", "cafile", file), ("SSL_CERT_DIR", "capath", directory)):
+        if path:
             try:
                 context.load_verify_locations(**{argument: path})
             except OSError as error:

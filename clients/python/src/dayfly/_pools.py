@@ -6,7 +6,6 @@ in the event loop that opened it.
 
 import asyncio
 import os
-import ssl
 from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import Generic
 
@@ -33,17 +32,9 @@ def abandon(inherited: object) -> None:
 
 
 def default_factory(kind: Callable[..., Http], urls: Sequence[str]) -> Callable[[], Http]:
-    """Returns a factory of httpx clients. They share the certificates, which load slowly."""
-    context = tls_context()
-
-    def create() -> Http:
-        nonlocal context
-        # gevent replaces the class, in a preloading server only after the fork.
-        if type(context) is not ssl.SSLContext:
-            context = tls_context()
-        return kind(limits=_LIMITS, verify=context, **proxy_options(urls))
-
-    return create
+    """Returns a factory of httpx clients. Fails at once if the certificates cannot be loaded."""
+    tls_context()
+    return lambda: kind(limits=_LIMITS, verify=tls_context(), **proxy_options(urls))
 
 
 class Pools(Generic[Http]):
