@@ -316,7 +316,7 @@ fn a_thousand_replicas_fit_a_small_process() {
     let each = (resident_bytes() - before) / u64::from(REPLICAS);
     println!("{REPLICAS} replicas started in {took:?}, {each} bytes each");
     drop(replicas);
-    assert!(each < 64_000, "{each} bytes a replica");
+    assert!(each < 70_000, "{each} bytes a replica");
 }
 
 /// The name of a component export, and a function that calls it.

@@ -89,10 +89,10 @@ mod tests {
     #[test]
     fn table_shows_metrics_and_ratios() {
         let report = |bytes: f64| -> ExperimentReport {
-            let text = serde_json::json!({
-                "schema": 1, "figures": { "a_bytes": bytes }, "scenario": { "title": "t", "seed": 1 }
-            });
-            serde_json::from_value(text).expect("a report")
+            let mut report = serde_json::to_value(ExperimentReport::default()).expect("JSON");
+            report["figures"] = serde_json::json!({ "a_bytes": bytes });
+            report["scenario"] = serde_json::json!({ "title": "t", "seed": 1 });
+            serde_json::from_value(report).expect("a report")
         };
         let published = PublishedResult {
             figure: "a_bytes".to_owned(),

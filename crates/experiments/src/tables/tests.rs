@@ -16,11 +16,11 @@ fn own_list() -> TableList {
 
 /// Builds a synthetic report with the given metrics.
 fn report(figures: serde_json::Value) -> ExperimentReport {
-    let report = json!({
-        "schema": 1, "component": "0123456789abcdef", "trace": "t", "scenario": {}, "figures": figures,
-        "wall": { "processor_seconds": 61.5, "threads": 2, "memory_peak_bytes": 2_000_000, "note": "of yesterday" },
-        "platform": { "killed": 3 },
-    });
+    let mut report = serde_json::to_value(ExperimentReport::default()).expect("JSON");
+    (report["component"], report["trace"]) = (json!("0123456789abcdef"), json!("t"));
+    (report["scenario"], report["figures"], report["platform"]) = (json!({}), figures, json!({ "killed": 3 }));
+    report["wall"] =
+        json!({ "processor_seconds": 61.5, "threads": 2, "memory_peak_bytes": 2_000_000, "note": "of yesterday" });
     serde_json::from_value(report).expect("a report")
 }
 
