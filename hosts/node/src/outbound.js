@@ -127,7 +127,10 @@ async function openRoute(url, proxy, policy, signal) {
   const socket = open(proxy ?? url, policy, signal);
   if (!proxy || url.protocol !== "https:") return socket;
   await openTunnel(socket, url, proxy);
-  return open(url, policy, signal, socket);
+  // Node rejects a socket that has unread bytes, so finish the handshake before a request gets it.
+  const secured = open(url, policy, signal, socket);
+  await once(secured, "secureConnect", { signal });
+  return secured;
 }
 
 /**
