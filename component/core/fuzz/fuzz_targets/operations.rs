@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use dayfly_core::config::Config;
-use dayfly_core::effect::{Effects, FrameId, Receipt, Route, Verdict};
+use dayfly_core::effect::{Effects, FrameId, PublishOutcome, Receipt, Route};
 use dayfly_core::http::Request;
 use dayfly_core::replica::Replica;
 use dayfly_core::time::{Timestamp, Turn};
@@ -242,7 +242,8 @@ impl FuzzCluster {
                 }
             }
             FuzzAction::Settle { replica, outcome, which } => {
-                let outcome = [Verdict::Confirmed, Verdict::Unroutable, Verdict::Failed][usize::from(outcome) % 3];
+                let outcome = [PublishOutcome::Confirmed, PublishOutcome::Unroutable, PublishOutcome::Failed]
+                    [usize::from(outcome) % 3];
                 self.settle(at(replica), outcome, 1 + usize::from(which) % 4);
             }
             FuzzAction::Tick { replica } => {
@@ -270,7 +271,7 @@ impl FuzzCluster {
         }
     }
 
-    fn settle(&mut self, index: usize, outcome: Verdict, count: usize) {
+    fn settle(&mut self, index: usize, outcome: PublishOutcome, count: usize) {
         let published = &mut self.hosts[index].published;
         let count = count.min(published.len());
         let receipts: Vec<Receipt> = published.drain(..count).map(|id| Receipt { id, verdict: outcome }).collect();
@@ -303,7 +304,7 @@ impl FuzzCluster {
                 if step % 300 == 0 {
                     self.wake(index, 60);
                 }
-                self.settle(index, Verdict::Confirmed, usize::MAX);
+                self.settle(index, PublishOutcome::Confirmed, usize::MAX);
                 self.deliver(index, usize::MAX);
                 self.call(index, |replica, turn| replica.tick(turn));
             }

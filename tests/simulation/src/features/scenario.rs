@@ -269,7 +269,9 @@ impl<'m> FeatureScenario<'m> {
 
     /// Sends up to two requests for the `renewed` key whose turn it is.
     fn renewal_step(&mut self, step: u64) -> Result<()> {
-        let awake = self.cluster.in_phase(SimNodePhase::Awake);
+        // 0.3.0 keeps the shortest TTL of a batch instead of the last one.
+        let mut awake = self.cluster.in_phase(SimNodePhase::Awake);
+        awake.retain(|node| !self.members[node.0].is_earlier_version);
         if awake.is_empty() {
             return Ok(());
         }
