@@ -48,6 +48,12 @@ impl EarlierComponent {
         Ok(listed)
     }
 
+    /// Returns the component of `commit` in `tests/fixtures/components`.
+    pub fn stored(commit: &str) -> Result<Self> {
+        let components = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/components");
+        Self::at(components.join(commit).join("dayfly-replica.wasm"))
+    }
+
     fn at(file: PathBuf) -> Result<Self> {
         let commit = file.parent().and_then(Path::file_name).and_then(|name| name.to_str());
         let commit =

@@ -11,6 +11,7 @@ mod load;
 mod scenarios;
 mod simulated;
 mod storage;
+mod too_old;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -46,9 +47,13 @@ fn main() -> ExitCode {
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-/// Returns the tests for all earlier components.
+/// Returns the tests for all earlier components, and that for a release that is too old.
 fn all_trials() -> Result<Vec<Trial>> {
-    Ok(EarlierComponent::from_env()?.into_iter().flat_map(|earlier| trials(&Arc::new(earlier))).collect())
+    let too_old = Trial::test("writes_are_rejected_while_0_2_0_runs", || {
+        too_old::writes_wait_until_it_stops().map_err(|error| Failed::from(format!("{error:#}")))
+    });
+    let supported = EarlierComponent::from_env()?.into_iter().flat_map(|earlier| trials(&Arc::new(earlier)));
+    Ok(supported.chain([too_old]).collect())
 }
 
 /// Returns the tests for one earlier component.
