@@ -228,6 +228,12 @@ export interface Write<Arguments extends unknown[], V> {
   (...all: [...Required<Arguments>, options: WriteOptions & Expiry & { minimal: true }]): Promise<undefined>;
 }
 
+/** A write method of a set, map or pair. Resolves to the new value only with `minimal: false`. */
+export interface CollectionWrite<Arguments extends unknown[], V> {
+  (...all: [...Arguments, options?: WriteOptions & Expiry & { minimal?: true }]): Promise<undefined>;
+  (...all: [...Arguments, options: WriteOptions & Expiry & { minimal: false }]): Promise<V>;
+}
+
 export type Reading<V> = { value: V; exists: boolean; expiresAt?: number; observed?: string };
 
 export interface Handle<V, Goal = V> extends Key {
@@ -285,10 +291,10 @@ export type Ordered = { order?: "asc" | "desc" };
 export type Standing = { rank: number; score: Count; of: number };
 export type TopField = { field: string; type: Type; value: Count };
 export interface GrowingSet<T> extends Handle<T[]>, Collection<T, T[]> {
-  add: Write<[elements: readonly T[]], T[]>;
+  add: CollectionWrite<[elements: readonly T[]], T[]>;
 }
 export interface ElementSet<T> extends GrowingSet<T> {
-  remove: Write<[elements: readonly T[]], T[]>;
+  remove: CollectionWrite<[elements: readonly T[]], T[]>;
 }
 export interface Register<T, V = T | null> extends Handle<V, T> {
   set: Write<[value: T], V>;
@@ -304,8 +310,8 @@ export type FieldChanges<F> = [string, Fields] extends [keyof F, F]
   ? Record<string, FieldChange>
   : { [Name in keyof F]?: FieldChange & { type: keyof NonNullable<F[Name]> } };
 export interface FieldMap<F = Fields> extends Handle<F, never>, Collection<string, F> {
-  update: Write<[fields: FieldChanges<F>], F>;
-  remove: Write<[names: readonly (keyof F & string)[]], F>;
+  update: CollectionWrite<[fields: FieldChanges<F>], F>;
+  remove: CollectionWrite<[names: readonly (keyof F & string)[]], F>;
   fields(names: readonly (keyof F & string)[], options?: ReadOptions): Promise<F>;
   /** Returns the `count` fields with the largest numeric values, or the smallest with "asc". */
   top(count: number, options?: Ordered & ReadOptions): Promise<TopField[]>;
@@ -315,8 +321,8 @@ export interface FieldMap<F = Fields> extends Handle<F, never>, Collection<strin
   watchRank(field: string, options?: Ordered & WatchOptions): Watch<Standing | null>;
 }
 export interface Pair extends Handle<Sides, never>, Collection<"fst" | "snd", Sides> {
-  fst: Write<[operation: FieldChange], Sides>;
-  snd: Write<[operation: FieldChange], Sides>;
+  fst: CollectionWrite<[operation: FieldChange], Sides>;
+  snd: CollectionWrite<[operation: FieldChange], Sides>;
 }
 
 /** Limits the hits per id, such as a user or an address. The limit is soft across replicas. */

@@ -61,7 +61,7 @@ app.post("/api/messages", messageLimit, express.json({ limit: "2kb" }), async (r
   if (typeof text !== "string" || text === "") return response.status(400).send("A message needs a text.");
   const message = { at: Date.now(), id: randomUUID(), name: request.session.user.name, text };
   // While the broker is away, the message reaches this node's users at once, and the others later.
-  await db.orset("lobby/messages").add([message], { expiresIn: 3600, minimal: true, confirm: "best-effort" });
+  await db.orset("lobby/messages").add([message], { expiresIn: 3600, confirm: "best-effort" });
   response.sendStatus(204);
 });
 

@@ -14,16 +14,17 @@ test("a cluster", async (t) => {
   const db = new Dayfly(url, { deadlineMs: TEST_TIMEOUT_MS });
 
   const field = { a: { type: "gcounter", increment: 2, expiresIn: 600 } };
+  const full = { minimal: false };
   for (const [type, empty, write, value, goal = value] of [
     ["gcounter", 0, (it) => it.increment(2n ** 64n - 1n), 2n ** 64n - 1n],
     ["pncounter", 0, (it) => it.decrement(), -1],
     ["bcounter", 0, (it) => it.increment(3), 3],
     ["lexcounter", 0, (it) => it.decrement(2), -2],
-    ["twopset", [], (it) => it.add(["a"]), ["a"]],
-    ["pair", {}, (it) => it.snd(field.a), { snd: { gcounter: 2 } }, null],
-    ["gset", [], (it) => it.add([2n ** 53n + 1n]), [2n ** 53n + 1n]],
-    ["orset", [], (it) => it.add(["a+b &c"]), ["a+b &c"]],
-    ["rwset", [], (it) => it.add([{ a: 1 }]), [{ a: 1 }]],
+    ["twopset", [], (it) => it.add(["a"], full), ["a"]],
+    ["pair", {}, (it) => it.snd(field.a, full), { snd: { gcounter: 2 } }, null],
+    ["gset", [], (it) => it.add([2n ** 53n + 1n], full), [2n ** 53n + 1n]],
+    ["orset", [], (it) => it.add(["a+b &c"], full), ["a+b &c"]],
+    ["rwset", [], (it) => it.add([{ a: 1 }], full), [{ a: 1 }]],
     ["lwwregister", null, (it) => it.set({ expiresIn: "🪰" }), { expiresIn: "🪰" }],
     ["mvregister", [], (it) => it.set("a"), ["a"], "a"],
     ["maxregister", null, (it) => it.set(1.5), 1.5],
@@ -31,7 +32,7 @@ test("a cluster", async (t) => {
     ["ivar", null, (it) => it.set(false), false],
     ["ewflag", false, (it) => it.enable(), true],
     ["dwflag", false, (it) => it.enable(), true],
-    ["map", {}, (it) => it.update(field), { a: { gcounter: 2 } }, null],
+    ["map", {}, (it) => it.update(field, full), { a: { gcounter: 2 } }, null],
   ]) {
     await t.test(`writes, reads, awaits, watches and deletes a ${type}`, async () => {
       const handle = db[type]("a/../b %2e?#+é");
@@ -45,6 +46,31 @@ test("a cluster", async (t) => {
       await watch.return();
     });
   }
+
+  await t.test("receives no collection from a write, unless it asks", async () => {
+    const lengths = [];
+    const measuring = async (...request) => {
+      const response = await fetch(...request);
+      lengths.push((await response.clone().text()).length);
+      return response;
+    };
+    const client = new Dayfly(url, { deadlineMs: TEST_TIMEOUT_MS, fetch: measuring });
+    const [set, map, pair] = [client.orset("filled"), client.map("filled"), client.pair("filled")];
+    const long = { type: "lwwregister", set: "x".repeat(1000) };
+    for (const write of [
+      () => set.add([long.set]),
+      () => set.remove(["absent"]),
+      () => map.update({ long }),
+      () => map.remove(["absent"]),
+      () => pair.fst(long),
+      () => pair.snd(long),
+    ]) {
+      assert.equal(await write(), undefined);
+    }
+    assert.equal(await map.expire({ expiresIn: 600 }), true);
+    assert.equal(await set.expireItems([long.set], { expiresIn: 600 }), true);
+    assert.deepEqual(lengths.map((length) => length < 100), Array(8).fill(true));
+  });
 
   await t.test("batches, lists and follows a prefix", async () => {
     const entries = [1, 2, 3, 4, 5].map((value) => ({ key: `l +${value}`, type: "gcounter", value }));

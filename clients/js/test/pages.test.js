@@ -11,11 +11,11 @@ test("values beyond the response limit are read whole", async (t) => {
   const [set, map] = [db.orset("large"), db.map("large")];
   const add = (element) => ({ type: "orset", add: [element] });
   for (const element of elements) {
-    await set.add([element], { minimal: true });
-    await map.update({ A: add(element) }, { minimal: true });
+    await set.add([element]);
+    await map.update({ A: add(element) });
   }
   const fields = JSON.parse(`{"A":{"orset":${JSON.stringify(elements)}},"__proto__":{"orset":[1]}}`);
-  assert.deepEqual(await map.update({ ["__proto__"]: add(1) }), fields);
+  assert.deepEqual(await map.update({ ["__proto__"]: add(1) }, { minimal: false }), fields);
   assert.deepEqual(await map.fields(["A"]), { A: fields.A });
   assert.deepEqual(await set.until([elements[0]]), elements);
   const { values } = await db.page({ type: "orset" });
@@ -23,7 +23,7 @@ test("values beyond the response limit are read whole", async (t) => {
 
   const { value, observed } = await set.read();
   assert.deepEqual(value, elements);
-  await set.add(["later"], { minimal: true });
+  await set.add(["later"]);
   await set.delete({ observed });
   assert.deepEqual(await set.get(), ["later"]);
 });

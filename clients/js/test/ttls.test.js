@@ -52,7 +52,7 @@ test("TTL operations", async (t) => {
 
   await t.test("read the TTLs of a set that takes several pages", async () => {
     const elements = Array.from({ length: 80 }, (_, index) => `${100 + index}`.padEnd(30_000, "x"));
-    for (const element of elements) await db.orset("large").add([element], { expiresAt: soon, minimal: true });
+    for (const element of elements) await db.orset("large").add([element], { expiresAt: soon });
     const starts = (await db.orset("large").ttls()).map(({ element }) => element.slice(0, 3));
     assert.deepEqual(
       starts,

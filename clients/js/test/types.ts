@@ -19,7 +19,8 @@ export const everythingDeclaredExists: Omit<typeof declared, "Dayfly"> & {
 
 const db = new declared.Dayfly(["http://a", new URL("http://b")], { token: async () => "t", fetch });
 const online = db.orset<string>("online");
-(await online.add(["anna"], { expiresIn: 30 })) satisfies string[];
+(await online.add(["anna"], { expiresIn: 30 })) satisfies undefined;
+(await online.add(["anna"], { minimal: false })) satisfies string[];
 (await db.gcounter("n").increment()) satisfies number | bigint;
 (await db.gcounter("n").increment(1n, { minimal: true })) satisfies undefined;
 (await db.read([online, { type: "ewflag", key: "f" }])).values satisfies readonly [string[]?, boolean?];
@@ -27,7 +28,8 @@ for await (const names of online.watch()) names satisfies string[];
 for await (const { value } of db.list({ type: "dwflag" })) value satisfies boolean;
 await db.map("m").update({ a: { type: "map", update: { b: { type: "gset", add: [1], expiresAt: new Date() } } } });
 (await db.bcounter("stock").read()).locked satisfies number | bigint | undefined;
-(await db.pair("p").fst({ type: "lexcounter", decrement: 1 })).fst?.lexcounter satisfies number | bigint | undefined;
+const sides = await db.pair("p").fst({ type: "lexcounter", decrement: 1 }, { minimal: false });
+sides.fst?.lexcounter satisfies number | bigint | undefined;
 await db.view("v").define({ from: { prefix: "" }, steps: [{ sum: "/value", group_by: "/type" }] });
 for await (const names of db.view<string[]>("v").watch()) names satisfies string[];
 await db.trigger("t").define({ when: { view: "v", until: 1 }, write: [{ type: "twopset", key: "s", remove: [1] }] });
@@ -52,7 +54,8 @@ interface Cart {
   coupon?: { lwwregister: string };
 }
 const cart = db.map<Cart>("cart");
-(await cart.update({ pears: { type: "pncounter", increment: 1 } })).pears?.pncounter satisfies number | undefined;
+const updated = await cart.update({ pears: { type: "pncounter", increment: 1 } }, { minimal: false });
+updated.pears?.pncounter satisfies number | undefined;
 // @ts-expect-error: the field has another type.
 await cart.update({ coupon: { type: "gcounter", increment: 1 } });
 // @ts-expect-error: there is no such field.

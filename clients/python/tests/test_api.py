@@ -8,6 +8,7 @@ from contextlib import aclosing, closing
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 from nodes import TEST_TIMEOUT, cluster, variable, wait_for
 from typing_extensions import assert_type
@@ -16,19 +17,36 @@ from dayfly import AsyncClient, Client, Item, NotReached, Refused, SessionAhead,
 from dayfly._session import decode
 
 
+def test_a_write_returns_no_collection_unless_asked(urls: list[str]) -> None:
+    lengths = []
+    with httpx.Client(event_hooks={"response": [lambda it: lengths.append(len(it.read()))]}) as http:
+        client, long = Client(urls, http=http, deadline=TEST_TIMEOUT), "x" * 1000
+        elements, fields = client.orset("filled"), client.map("filled")
+        assert assert_type(elements.add([long]), None) is None
+        assert assert_type(elements.remove(["absent"]), None) is None
+        assert assert_type(fields.update([op.lwwregister("a").set(long)]), None) is None
+        assert assert_type(fields.remove(["absent"]), None) is None
+        assert assert_type(client.pair("filled").update(op.lwwregister("fst").set(long)), None) is None
+        assert assert_type(fields.expire(expires_in=600), bool) is True
+        assert elements.expire_items([long], expires_in=600) is True
+        assert [length < 100 for length in lengths] == [True] * 7
+        assert assert_type(elements.add([long], minimal=False), list[Any]) == [long]
+
+
 def test_every_type(db: Client) -> None:
     assert assert_type(db.gcounter("t").get(), int) == 0
     assert assert_type(db.gcounter("t").increment(2**64 - 1), int) == 2**64 - 1
     assert db.pncounter("t").decrement(2**53 + 1) == -(2**53) - 1
-    assert db.gset("t").add({2, 1}) == db.gset("t").until({1}) == [1, 2]
+    assert db.gset("t").add({2, 1}, minimal=False) == db.gset("t").until({1}) == [1, 2]
     for elements in (db.orset("t"), db.rwset("t"), db.twopset("t")):
         elements.add(["a", {"b": 10**30 + 1}])
-        assert elements.remove(["a"]) == [{"b": 10**30 + 1}]
-    assert db.twopset("t").add(["a"]) == [{"b": 10**30 + 1}]
+        assert elements.remove(["a"], minimal=False) == [{"b": 10**30 + 1}]
+    assert db.twopset("t").add(["a"], minimal=False) == [{"b": 10**30 + 1}]
     assert db.lexcounter("t").decrement(2) == -2
     assert db.pair("t").get() == {}
     db.pair("t").update(op.gcounter("fst").increment())
-    assert db.pair("t").update(op.gset("snd").add([2])) == {"fst": {"gcounter": 1}, "snd": {"gset": [2]}}
+    sides = db.pair("t").update(op.gset("snd").add([2]), minimal=False)
+    assert sides == {"fst": {"gcounter": 1}, "snd": {"gset": [2]}}
     assert not db.lwwregister("t").read().exists
     assert db.lwwregister("t").set(None) is None
     assert db.lwwregister("t").read().exists
@@ -104,7 +122,7 @@ def test_maps(db: Client) -> None:
     )
     assert scores.fields(["a,b"]) == {"a,b": {"gcounter": 3}}
     assert scores.top(1) == next(scores.watch_top(1)) == [Item("a,b", "gcounter", 3)]
-    assert scores.remove(["a,b", "c"]) == {"d": {"map": {"e": {"ewflag": True}}}}
+    assert scores.remove(["a,b", "c"], minimal=False) == {"d": {"map": {"e": {"ewflag": True}}}}
 
 
 @pytest.mark.parametrize(
@@ -177,7 +195,7 @@ def test_a_session_sees_its_writes_at_a_replica_that_lags() -> None:
         a.gset("s").add(range(300))
         a.gset("s").add([300])
         moved = b.with_session(a.session.export())
-        assert len(moved.gset("s").add([301])) == 302
+        assert len(moved.gset("s").add([301], minimal=False)) == 302
         assert len(decode(moved.session.export()) or {}) == 2
         assert len(a.with_session(moved.session).gset("s").get()) == 302
         assert b.session.export() == ""

@@ -13,7 +13,8 @@ def test_large_values_are_read_whole() -> None:
         for element in elements:
             db.batch([op.orset("large").add([element])])
             db.batch([op.map("large").update([op.orset("a").add([element])])])
-        assert fields.update([op.gcounter("b").increment()]) == {"a": {"orset": elements}, "b": {"gcounter": 1}}
+        updated = fields.update([op.gcounter("b").increment()], minimal=False)
+        assert updated == {"a": {"orset": elements}, "b": {"gcounter": 1}}
         assert fields.fields(["a"]) == {"a": {"orset": elements}}
         assert large.get() == large.until([elements[0]]) == elements
         assert list(db.items(type="orset")) == [Item("large", "orset", elements)]

@@ -181,6 +181,8 @@ pub(crate) enum WriteResponseKind {
     Value,
     /// No body, for `DELETE` and `prefer: return=minimal`. Used only for single operations.
     Minimal,
+    /// Whether the key exists, for `prefer: return=exists`. Used only for single operations.
+    Exists,
     /// The number of operations applied, and what the client prefers to get too. Errors carry the
     /// index of the failed operation in [`RequestError::InBatch`].
     Batch(Option<ReturnPreference>),
@@ -188,7 +190,8 @@ pub(crate) enum WriteResponseKind {
 
 impl WriteResponseKind {
     fn reveals_values(self) -> bool {
-        !matches!(self, Self::Minimal | Self::Batch(None | Some(ReturnPreference::Minimal)))
+        use ReturnPreference::{Exists, Minimal};
+        !matches!(self, Self::Minimal | Self::Batch(None | Some(Minimal | Exists)))
     }
 }
 

@@ -40,7 +40,7 @@ for (const [mode, options] of Object.entries({ "in memory": {}, "with a broker":
       const { observed } = await db.orset("s").read();
       await db.orset("s").add([2]);
       await assert.rejects(db.orset("s").remove([1], { observed: `${observed}\nx: y` }), { status: 400 });
-      assert.deepEqual(await db.orset("s").remove([1, 2], { observed }), [2]);
+      assert.deepEqual(await db.orset("s").remove([1, 2], { observed, minimal: false }), [2]);
     });
 
     await t.test("watches, views and until follow writes", async () => {

@@ -165,6 +165,7 @@ fn rights_are_limited(url: &str, keys: &TestTokenKeys) -> Result<()> {
     let minimal = [("authorization", &*blind), ("prefer", "return=minimal")];
     expect(url, WRITE, &minimal[..1], 403, "return=minimal")?;
     expect(url, r#"POST /v1/data/map/m {"update":{"f":{"type":"ivar","set":1}}}"#, &minimal, 403, "ivar")?;
+    expect(url, WRITE, &[minimal[0], ("prefer", "return=exists")], 403, "return=minimal")?;
     expect(url, WRITE, &minimal, 204, "")?;
     expect(url, DELETE, &minimal[..1], 204, "").map(drop)
 }

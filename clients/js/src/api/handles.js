@@ -24,6 +24,7 @@ import { readRest, readWhole } from "./pages.js";
 /** The causal context of a read that observed nothing. Used for 404 responses, which carry none. */
 const NOTHING_OBSERVED = "01-01-";
 const PAGE_SIZE = 100;
+const MINIMAL = "return=minimal";
 /** The key of an internal method of the client, which returns a `pncounter` whose methods are not bound. */
 export const INTERNAL_COUNTER = Symbol.for("dayfly.internalCounter");
 const UPDATE_OPTIONS = [...WRITE_OPTIONS, "expiresIn", "expiresAt", "ttlIfNone", "minimal"];
@@ -99,7 +100,7 @@ class Handle {
     if (options?.expiresIn === undefined && options?.expiresAt === undefined) {
       throw new TypeError("expire needs the option expiresIn or expiresAt, as in {expiresIn: 60}");
     }
-    return (await this._post("expire", target, options)).json?.exists;
+    return (await this._post("expire", target, options, options.minimal ? MINIMAL : "return=exists")).json?.exists;
   }
 
   /**
@@ -134,18 +135,28 @@ class Handle {
     return this.#transport.inOrder(claims, options, (queuedMs) => read(asStep(options, queuedMs)));
   }
 
-  /** Sends an operation, and returns the response. */
-  _post(/** @type {string} */ operation, /** @type {unknown} */ argument, /** @type {UpdateOptions} */ options) {
+  /**
+   * Sends an operation, and returns the response.
+   * @param {string} operation
+   * @param {unknown} argument
+   * @param {UpdateOptions} options
+   * @param {string} [prefer] What to return instead of the new value.
+   */
+  _post(operation, argument, options, prefer) {
     checkOptions(options, UPDATE_OPTIONS);
     if (argument === undefined) throw new TypeError(`${operation} needs a value`);
     const wire = ttlToWire(options);
     wire[operation] = argument;
-    return this._send(finishWire(wire, options.ttlIfNone), options);
+    return this._send(finishWire(wire, options.ttlIfNone), options, prefer);
   }
 
-  /** Sends an operation in the format of the HTTP API, with options that have been checked. */
-  _send(/** @type {Wire} */ body, /** @type {UpdateOptions} */ options) {
-    const prefer = options.minimal && "return=minimal";
+  /**
+   * Sends an operation in the format of the HTTP API, with options that have been checked.
+   * @param {Wire} body
+   * @param {UpdateOptions} options
+   * @param {string} [prefer]
+   */
+  _send(body, options, prefer) {
     const claims = [{ key: this.key, mode: modeOf(this.type, body) }];
     const readRest = (/** @type {ValueBody} */ json) => this.#readRest(json, options);
     return this.#transport.send(
@@ -178,8 +189,10 @@ class Handle {
    * @param {UpdateOptions} options
    */
   async _write(operation, argument, options = {}) {
-    const { json } = await this._post(operation, argument, options);
-    return options.minimal ? undefined : this.#value(json);
+    // If each write returned a whole collection, filling one would take quadratic time.
+    const isMinimal = options?.minimal ?? this instanceof Collection;
+    const { json } = await this._post(operation, argument, options, isMinimal ? MINIMAL : undefined);
+    return isMinimal ? undefined : this.#value(json);
   }
 
   #value(/** @type {ValueBody | undefined} */ json) {

@@ -102,7 +102,8 @@ export class SlidingWindow {
     /** @type {CallOptions} */ options,
   ) {
     const expiresIn = (this.windowMs + this.#slotMs) / 1000;
-    return this.handle.update({ [endsAt]: { type: "pncounter", ...change, expiresIn, ttlIfNone: true } }, options);
+    const slot = { [endsAt]: { type: /** @type {const} */ ("pncounter"), ...change, expiresIn, ttlIfNone: true } };
+    return this.handle.update(slot, { ...options, minimal: false });
   }
 
   /** @returns {Slot[]} */

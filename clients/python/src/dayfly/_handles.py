@@ -11,7 +11,7 @@ from ._cluster import Request, Success, check_seconds
 from ._collections import Order, Standing, ValuePage, to_standing
 from ._drivers import Emit, Plan, StreamPlan, T
 from ._errors import OutcomeUnknown
-from ._methods import Bound, M, call, stream, write
+from ._methods import Bound, M, call, collection_write, stream, write
 from ._pages import read_rest, read_whole
 from ._requester import Watched
 from ._values import (
@@ -39,8 +39,8 @@ Fields = dict[str, dict[str, Any]]
 class Handle(Bound[M], Generic[M, V]):
     """A handle for one key.
 
-    Writes return the key's new value, or None with `minimal=True`. A missing key reads as the empty
-    value of its type.
+    Writes return the key's new value, or None with `minimal=True`, which is the default for a set,
+    map or pair. A missing key reads as the empty value of its type.
     """
 
     def __init__(self, owner: Bound[M], type: str, key: str, empty: Callable[[], V]) -> None:
@@ -134,17 +134,19 @@ class Handle(Bound[M], Generic[M, V]):
 
     def _apply(self, operation: Operation[V]) -> Plan[V | None]:
         options: Any = dict(operation.options)
-        is_minimal = options.pop("minimal", False)
+        is_expire = "expire" in operation.body
+        # If each write returned a whole collection, filling one would take quadratic time.
+        is_minimal = options.pop("minimal", isinstance(self, Collection) and not is_expire)
         if "delete" in operation.body:
             yield from self._requester.write(Request("DELETE", self._path, claims=writing([operation])), options)
             return None
         request = Request("POST", self._path, body=to_json(operation.body), claims=writing([operation]))
-        if is_minimal:
-            request.headers["prefer"] = "return=minimal"
+        if is_minimal or is_expire:
+            request.headers["prefer"] = "return=minimal" if is_minimal else "return=exists"
         body = (yield from self._requester.write(request, options)).body
         if is_minimal:
             return None
-        if "expire" in operation.body:
+        if is_expire:
             return body.get("exists")
         try:
             yield from read_rest(self._reader(False), self._path, body)
@@ -252,13 +254,13 @@ class Collection(Handle[M, V]):
 
 
 class GSet(Collection[M, list[Any]]):
-    @write
+    @collection_write
     def add(self, elements: Iterable[Any], **options: Unpack[WriteOptions]) -> Operation[list[Any]]:
         return self._operation("add", _listed(elements), options)
 
 
 class Set(GSet[M]):
-    @write
+    @collection_write
     def remove(self, elements: Iterable[Any], **options: Unpack[WriteOptions]) -> Operation[list[Any]]:
         return self._operation("remove", _listed(elements), options)
 
@@ -288,7 +290,7 @@ class Flag(Handle[M, bool]):
 class Map(Collection[M, Fields]):
     """A map. Its value has the form `{field: {type: value}}`."""
 
-    @write
+    @collection_write
     def update(self, operations: Iterable[Operation[Any]], **options: Unpack[WriteOptions]) -> Operation[Fields]:
         """Applies operations built with `dayfly.op`. Each operation's key names a field."""
         fields: Fields = {}
@@ -298,7 +300,7 @@ class Map(Collection[M, Fields]):
                 raise ValueError(f"the field {operation.key!r} is named twice; use two updates in a batch")
         return self._operation("update", fields, options)
 
-    @write
+    @collection_write
     def remove(self, fields: Iterable[str], **options: Unpack[RequestOptions]) -> Operation[Fields]:
         return self._operation("remove", _listed(fields), options)
 
@@ -333,7 +335,7 @@ class Map(Collection[M, Fields]):
 class Pair(Collection[M, Fields]):
     """A pair. Its value has the form of a map with the fields `fst` and `snd`."""
 
-    @write
+    @collection_write
     def update(self, operation: Operation[Any], **options: Unpack[WriteOptions]) -> Operation[Fields]:
         """Applies an operation built with `dayfly.op`, whose key must be "fst" or "snd"."""
         part = as_part(operation)

@@ -13,6 +13,7 @@ from ._values import Fresh, Operation
 from ._watches import AsyncWatch, BlockingWatch
 
 P = ParamSpec("P")
+Default = TypeVar("Default", covariant=True)
 Full = TypeVar("Full", covariant=True)
 Minimal = TypeVar("Minimal", covariant=True)
 # None is the mode of `dayfly.op`, which only describes writes.
@@ -78,30 +79,40 @@ def _iterate(driver: Blocking | Asyncio, source: StreamPlan[T] | Watched[T]) -> 
     return BlockingWatch(driver, source) if isinstance(driver, Blocking) else AsyncWatch(driver, source)
 
 
-class BoundWrite(Protocol[P, Full, Minimal]):
-    """A write of a client. With `minimal=True` it returns None instead of the key's new value."""
+class BoundWrite(Protocol[P, Default, Full, Minimal]):
+    """A write of a client. It returns None with `minimal=True`, and the new value with `minimal=False`."""
 
     @overload
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Full: ...
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Default: ...
     @overload
     def __call__(self, *args: Any, minimal: Literal[True], **kwargs: Any) -> Minimal: ...
+    @overload
+    def __call__(self, *args: Any, minimal: Literal[False], **kwargs: Any) -> Full: ...
     @overload
     def __call__(self, *args: Any, minimal: bool, **kwargs: Any) -> Full | Minimal: ...
 
 
-class write(_Method, Generic[P, T]):
+class _Write(_Method, Generic[P, T, Default]):
     """A handle method that builds an operation. A handle bound to a client also applies it."""
 
     def __init__(self, function: Callable[Concatenate[Any, P], Operation[T]]) -> None:
         self._function = function
 
     @overload
-    def __get__(self, owner: Bound[Blocking], _: object) -> BoundWrite[P, T, None]: ...
+    def __get__(self, owner: Bound[Blocking], _: object) -> BoundWrite[P, Default, T, None]: ...
     @overload
     def __get__(
         self, owner: Bound[Asyncio], _: object
-    ) -> BoundWrite[P, Coroutine[Any, Any, T], Coroutine[Any, Any, None]]: ...
+    ) -> BoundWrite[P, Coroutine[Any, Any, Default], Coroutine[Any, Any, T], Coroutine[Any, Any, None]]: ...
     @overload
     def __get__(self, owner: Bound[None], _: object) -> Callable[P, Operation[Any]]: ...
     def __get__(self, owner: Any, _: object) -> Any:
         return self._bind(owner, lambda made: owner._mode.run(owner._apply(made)) if owner._mode else made)
+
+
+class write(_Write[P, T, T]):
+    """A write that returns its result by default."""
+
+
+class collection_write(_Write[P, T, None]):
+    """A write to a set, map or pair, which returns None by default."""

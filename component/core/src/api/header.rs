@@ -197,6 +197,8 @@ pub enum ReturnPreference {
     Representation,
     /// The new value of each key of a batch.
     Values,
+    /// Whether the key of a single operation exists afterwards.
+    Exists,
 }
 
 /// Returns the name and value of each preference (RFC 7240, section 2).
@@ -227,6 +229,7 @@ pub fn preferred_return(headers: &Headers) -> Option<ReturnPreference> {
         "minimal" => Some(ReturnPreference::Minimal),
         "representation" => Some(ReturnPreference::Representation),
         "values" => Some(ReturnPreference::Values),
+        "exists" => Some(ReturnPreference::Exists),
         _ => None,
     }
 }

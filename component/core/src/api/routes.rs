@@ -342,8 +342,11 @@ fn read(request: &Request, (type_name, segment): PathSegments<'_>) -> Result<Cal
 
 fn update(request: &Request, (type_name, segment): PathSegments<'_>) -> Result<CallKind, RequestError> {
     let (name, data_type) = key::parse(type_name, segment)?;
-    let minimal = header::preferred_return(&request.headers) == Some(ReturnPreference::Minimal);
-    let response = if minimal { WriteResponseKind::Minimal } else { WriteResponseKind::Value };
+    let response = match header::preferred_return(&request.headers) {
+        Some(ReturnPreference::Minimal) => WriteResponseKind::Minimal,
+        Some(ReturnPreference::Exists) => WriteResponseKind::Exists,
+        _ => WriteResponseKind::Value,
+    };
     Ok(CallKind::Write { operations: vec![(name, data_type, body::operation(request, data_type)?)], response })
 }
 

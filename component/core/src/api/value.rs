@@ -2,8 +2,7 @@
 
 use crate::api::cursor;
 use crate::api::read_options::{ReadExtent, ReadOptions, ReadSelection};
-use crate::api::response::ApiResponse;
-use crate::api::response::RESPONSE_MAX_BYTES;
+use crate::api::response::{ApiResponse, RESPONSE_MAX_BYTES, item};
 use crate::error::RequestError;
 use crate::store::Store;
 use crate::types;
@@ -73,6 +72,12 @@ impl ApiResponse {
         }
         let exists = has_expire.then(|| page.json.is_some().to_string());
         Self::page(store, name, data_type, page).with_member("exists", exists)
+    }
+
+    /// Builds the response to a single-key write that returns no value, only whether the key exists.
+    pub fn existence(store: &Store, name: &str, data_type: DataType) -> Self {
+        let exists = store.has_visible_key(name, data_type);
+        Self::json(200, item(name, data_type, None, None).into_bytes()).with_member("exists", Some(exists.to_string()))
     }
 
     /// Builds the response to an applied batch, with the values of its keys if they fit.

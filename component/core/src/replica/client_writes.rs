@@ -6,7 +6,7 @@ use dayfly_crypto::AccessGrant;
 
 use super::node::writes::{AppliedWrite, FrameSharing};
 use super::{Replica, folding, idempotency, tokens, views};
-use crate::api::ReturnPreference::{Minimal, Representation, Values};
+use crate::api::ReturnPreference::{Exists, Minimal, Representation, Values};
 use crate::api::{ApiResponse, SessionToken, WriteResponseKind};
 use crate::effect::FrameId;
 use crate::error::{RequestError, Wait};
@@ -100,9 +100,10 @@ impl Replica {
                 ApiResponse::written(store, name, *data_type, first.has_expire(), (!reads_pages).then_some(max_bytes))
             }
             WriteResponseKind::Minimal => ApiResponse::no_content(),
+            WriteResponseKind::Exists => ApiResponse::existence(store, name, *data_type),
             WriteResponseKind::Batch(Some(Values)) => ApiResponse::applied_with_values(store, &operations, max_bytes),
             WriteResponseKind::Batch(Some(Representation)) => ApiResponse::applied(count, Some(&changed)),
-            WriteResponseKind::Batch(None | Some(Minimal)) => ApiResponse::applied(count, None),
+            WriteResponseKind::Batch(None | Some(Minimal | Exists)) => ApiResponse::applied(count, None),
         };
         if let Some(seen) = self.node.store.seen(writer) {
             context.insert(writer, Seq(seen.max()));

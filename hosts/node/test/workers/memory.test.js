@@ -58,7 +58,7 @@ async function snapshot(home) {
 
 async function fillMap(map, fields) {
   const field = (n) => [`f${n}`, { type: "lwwregister", set: "x".repeat(20_000) }];
-  for (let n = 0; n < fields; n += 2) await map.update(Object.fromEntries([field(n), field(n + 1)]), { minimal: true });
+  for (let n = 0; n < fields; n += 2) await map.update(Object.fromEntries([field(n), field(n + 1)]));
 }
 
 for (const valueBytes of [16, 20_000]) {
@@ -67,8 +67,8 @@ for (const valueBytes of [16, 20_000]) {
     const { home, restart } = deployment;
     const db = new Dayfly(home.url, PATIENT);
     const [online, large, huge] = [db.orset("online"), db.map("large"), db.map("huge")];
-    for (let n = 0; n < 10; n++) await online.add(await times(400, () => randomUUID()), { minimal: true });
-    await online.add(["leaves"], { minimal: true });
+    for (let n = 0; n < 10; n++) await online.add(await times(400, () => randomUUID()));
+    await online.add(["leaves"]);
     await Promise.all([fillMap(large, 100), fillMap(huge, 400)]);
     const { count, error } = await fill((batch) => db.batch(batch), valueBytes);
     assert.equal(error.code, "store_full");
@@ -81,16 +81,17 @@ for (const valueBytes of [16, 20_000]) {
       for (let n = 0; n < 20; n++) watches.push(...(await times(50, (it) => watch(t, url, '"arrives"', it === 0))));
       assert.ok(watches.every(({ status }) => status === 200));
       const read = async (map, fields) => assert.equal(Object.keys(await map.get()).length, fields);
-      const rewrite = (n) => large.update({ [`f${n}`]: { type: "lwwregister", set: "y".repeat(19_000) } });
+      const full = { minimal: false };
+      const rewrite = (n) => large.update({ [`f${n}`]: { type: "lwwregister", set: "y".repeat(19_000) } }, full);
       const reject = () => assert.rejects(db.lwwregister("k").set(Array(400_000).fill(0)), /JSON values/);
-      await large.remove(["f98", "f99"], { minimal: true });
+      await large.remove(["f98", "f99"]);
       await Promise.all([
         snapshot(home),
         times(80, () => new Dayfly(home.url, PATIENT).map("large").get()),
         times(3, () => read(huge, 400)),
-        times(20, (n) => (n < 2 ? rewrite(n) : new Dayfly(home.url, PATIENT).map("large").remove(["none"]))),
+        times(20, (n) => (n < 2 ? rewrite(n) : new Dayfly(home.url, PATIENT).map("large").remove(["none"], full))),
         times(10, reject),
-        online.add(["arrives"], { minimal: true }),
+        online.add(["arrives"]),
       ]);
       await eventually(() => assert.equal(watches.filter(({ hasMarker }) => hasMarker).length, 980));
     });
