@@ -5,7 +5,7 @@ import { URLS } from "./api/database.js";
 import { checkOptions, checkStore } from "./base/error.js";
 import { isEdgeRuntime } from "./base/platform.js";
 import { checkFresh, FRESH } from "./calls/fresh.js";
-import { evaluate } from "./flags/flag-rules.js";
+import { FlagRules } from "./flags/flag-rules.js";
 import { FlagSource } from "./flags/flag-source.js";
 
 /**
@@ -23,6 +23,8 @@ export class DayflyProvider {
   #source;
   /** @type {Set<string>} The flags whose conflict has been logged. */
   #conflicts = new Set();
+  /** @type {Map<string, {text: string, rules: FlagRules}>} The latest definition of each evaluated flag. */
+  #parsed = new Map();
 
   /**
    * @param {Dayfly} db
@@ -88,14 +90,24 @@ export class DayflyProvider {
     try {
       const { text, isStale } = await this.#source.get(name);
       if (text === undefined) return failure(ErrorCode.FLAG_NOT_FOUND, `there is no key "${this.#prefix + name}"`);
-      // OpenFeature's values are plain JSON, without bigints or JsonNumbers.
-      const result = evaluate(name, this.#definitionOf(name, JSON.parse(text)), String(id));
+      const result = this.#rulesOf(name, text).evaluate(name, String(id));
+      // The caller may change an object, which the rules must not share.
+      if (typeof result.value === "object") result.value = structuredClone(result.value);
       if (isStale) result.reason = "STALE";
       const found = result.value === null ? "null" : typeof result.value;
       return found === kind ? result : failure(ErrorCode.TYPE_MISMATCH, `expected ${kind}, found ${found}`);
     } catch (error) {
       return failure(error instanceof SyntaxError ? ErrorCode.PARSE_ERROR : ErrorCode.GENERAL, error.message);
     }
+  }
+
+  #rulesOf(/** @type {string} */ name, /** @type {string} */ text) {
+    const parsed = this.#parsed.get(name);
+    // OpenFeature's values are plain JSON, without bigints or JsonNumbers.
+    const rules = parsed?.text === text ? parsed.rules : new FlagRules(this.#definitionOf(name, JSON.parse(text)));
+    // Keeping the latest string lets the next comparison succeed by identity.
+    this.#parsed.set(name, { text, rules });
+    return rules;
   }
 
   /** Returns the value of the flag's first key, and warns once if another key has a different one. */

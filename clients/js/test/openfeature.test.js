@@ -53,6 +53,16 @@ test("the OpenFeature provider", async (t) => {
     assert.throws(() => new DayflyProvider(server.url), /needs a client/);
   });
 
+  await t.test("parses a definition once, and shares no object with its callers", async (t) => {
+    await db.lwwregister("parsed/theme").set({ value: { colors: ["teal"] }, overrides: { anna: {} } });
+    const flags = await use({ prefix: "parsed/" });
+    (await flags.getObjectValue("theme", {})).colors.push("changed");
+    const parse = t.mock.method(JSON, "parse");
+    assert.deepEqual(await flags.getObjectValue("theme", {}), { colors: ["teal"] });
+    const definitions = parse.mock.calls.filter((call) => call.arguments[0].startsWith('{"lwwregister"'));
+    assert.equal(definitions.length, 0);
+  });
+
   for (const watch of [true, false]) {
     await t.test(`warns once about keys that disagree, with watch: ${watch}`, async (t) => {
       const [warn, prefix] = [t.mock.method(console, "warn", () => {}), `twins-${watch}/`];

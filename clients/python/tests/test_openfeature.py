@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from queue import SimpleQueue
+from typing import Any
+from unittest.mock import patch
 
 import httpx
 import pytest
@@ -59,6 +61,17 @@ def test_types(db: Client, flags: OpenFeatureClient) -> None:
     assert not flags.get_boolean_value("off", True)
     assert flags.get_integer_details("on", 0).error_code == ErrorCode.TYPE_MISMATCH
     assert flags.get_string_details("absent", "").error_code == ErrorCode.FLAG_NOT_FOUND
+
+
+def test_a_definition_is_parsed_once_and_not_shared(db: Client, flags: OpenFeatureClient) -> None:
+    db.lwwregister("parsed/theme").set({"value": {"colors": ["teal"]}, "overrides": {"anna": {}}})
+    api.set_provider_and_wait(DayflyProvider(db, prefix="parsed/"))
+    with patch("dayfly.openfeature.json", wraps=json) as parser:
+        for _ in range(3):
+            theme: Any = flags.get_object_value("theme", {})
+            assert theme == {"colors": ["teal"]}
+            theme["colors"].append("changed")
+    assert parser.loads.call_count == 1
 
 
 @pytest.mark.parametrize("others", [1, 1001])

@@ -1,6 +1,6 @@
 // One feature flag, with its switch and its rollout.
 
-import { evaluate } from "../client/flags/flag-rules.js";
+import { FlagRules } from "../client/flags/flag-rules.js";
 import { stringify } from "../client/index.js";
 import { Control, field } from "./control.js";
 import { element, setText } from "./dom.js";
@@ -98,7 +98,7 @@ export class FlagRow {
 function problemOf(/** @type {any} */ stored) {
   try {
     // Providers read ordinary numbers, not exact ones.
-    evaluate("", JSON.parse(stringify(stored)), "");
+    void new FlagRules(JSON.parse(stringify(stored)));
     return "";
   } catch (error) {
     return error.message;

@@ -7,35 +7,44 @@ import { sha256 } from "../base/sha256.js";
 export const FLAG_TYPES = /** @type {const} */ (["lwwregister", "ewflag", "dwflag"]);
 const BUCKETS = 10_000;
 
-/**
- * Returns the value with OpenFeature's reason and variant. Throws a `SyntaxError` if it is invalid.
- * @param {string} name
- * @param {any} stored
- * @param {string} targetingKey Empty if there is none.
- * @returns {{value: any, reason: string, variant: string}}
- */
-export function evaluate(name, stored, targetingKey) {
-  if (!isObject(stored) || !Object.hasOwn(stored, "value"))
-    return { value: stored, reason: "STATIC", variant: "default" };
-  const { value, overrides = {}, rollout = [], ...others } = stored;
-  const [unknown] = Object.keys(others);
-  if (unknown !== undefined)
-    throw new SyntaxError(`a definition has only value, overrides and rollout, not "${unknown}"`);
-  if (!isObject(overrides)) throw new SyntaxError("overrides must be an object that maps targeting keys to values");
-  const shares = toShares(rollout);
-  if (targetingKey && Object.hasOwn(overrides, targetingKey)) {
-    return { value: overrides[targetingKey], reason: "TARGETING_MATCH", variant: "override" };
+/** The definition of a flag, checked once so that an evaluation takes constant time. */
+export class FlagRules {
+  #value;
+  #overrides;
+  #shares;
+
+  /** Throws a `SyntaxError` if the stored value is invalid. */
+  constructor(/** @type {any} */ stored) {
+    const isDefinition = isObject(stored) && Object.hasOwn(stored, "value");
+    const { value, overrides = {}, rollout = [], ...others } = isDefinition ? stored : { value: stored };
+    const [unknown] = Object.keys(others);
+    if (unknown !== undefined)
+      throw new SyntaxError(`a definition has only value, overrides and rollout, not "${unknown}"`);
+    if (!isObject(overrides)) throw new SyntaxError("overrides must be an object that maps targeting keys to values");
+    this.#value = value;
+    this.#overrides = new Map(Object.entries(overrides));
+    this.#shares = toShares(rollout);
   }
-  if (targetingKey && shares.length > 0) {
-    const bucket = parseInt(sha256(`${name}\0${targetingKey}`).slice(0, 8), 16) % BUCKETS;
-    const at = shares.findIndex(({ end }) => bucket < end);
-    if (at >= 0) return { value: shares[at].value, reason: "SPLIT", variant: `rollout-${at + 1}` };
+
+  /**
+   * Returns the value with OpenFeature's reason and variant.
+   * @param {string} name
+   * @param {string} targetingKey Empty if there is none.
+   * @returns {{value: any, reason: string, variant: string}}
+   */
+  evaluate(name, targetingKey) {
+    const [overrides, shares] = [this.#overrides, this.#shares];
+    if (targetingKey && overrides.has(targetingKey)) {
+      return { value: overrides.get(targetingKey), reason: "TARGETING_MATCH", variant: "override" };
+    }
+    if (targetingKey && shares.length > 0) {
+      const bucket = parseInt(sha256(`${name}\0${targetingKey}`).slice(0, 8), 16) % BUCKETS;
+      const at = shares.findIndex(({ end }) => bucket < end);
+      if (at >= 0) return { value: shares[at].value, reason: "SPLIT", variant: `rollout-${at + 1}` };
+    }
+    const reason = shares.length + overrides.size > 0 ? "DEFAULT" : "STATIC";
+    return { value: this.#value, reason, variant: "default" };
   }
-  return {
-    value,
-    reason: shares.length + Object.keys(overrides).length > 0 ? "DEFAULT" : "STATIC",
-    variant: "default",
-  };
 }
 
 /** Returns the end of each entry's range of buckets, with its value. */

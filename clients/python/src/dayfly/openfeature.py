@@ -1,6 +1,7 @@
 """An OpenFeature provider: `api.set_provider_and_wait(DayflyProvider(Client(url)))`."""
 
 import asyncio
+import copy
 import json
 import logging
 import os
@@ -48,6 +49,8 @@ class DayflyProvider(AbstractProvider):
         self._source = FlagSource(client, prefix, fresh, FlagListener(self._report_changes, self._report_status))
         # The flags whose conflict has been logged.
         self._conflicts: set[str] = set()
+        # The latest text of each evaluated flag, and its definition.
+        self._parsed: dict[str, tuple[str, object]] = {}
 
     def get_metadata(self) -> Metadata:
         return Metadata("dayfly")
@@ -138,10 +141,11 @@ class DayflyProvider(AbstractProvider):
         if stored.text is None:
             return failure(ErrorCode.FLAG_NOT_FOUND, f"there is no key {self._prefix + name!r}")
         try:
-            definition = self._definition_of(name, json.loads(stored.text))
-            value, reason, variant = evaluate(name, definition, None if id is None else str(id))
+            value, reason, variant = evaluate(name, self._parse(name, stored.text), None if id is None else str(id))
         except ValueError as error:
             return failure(ErrorCode.PARSE_ERROR, error)
+        # The caller may change an object, which the definition must not share.
+        value = copy.deepcopy(value)
         # JavaScript does not distinguish 2 from 2.0.
         if float in kinds and type(value) is int:
             value = float(value)
@@ -151,6 +155,14 @@ class DayflyProvider(AbstractProvider):
             expected = " or ".join(kind.__name__ for kind in kinds)
             return failure(ErrorCode.TYPE_MISMATCH, f"expected {expected}, found {type(value).__name__}")
         return FlagResolutionDetails(value, reason=Reason.STALE if stored.is_stale else Reason(reason), variant=variant)
+
+    def _parse(self, name: str, text: str) -> object:
+        parsed_text, definition = self._parsed.get(name, (None, None))
+        if parsed_text != text:
+            definition = self._definition_of(name, json.loads(text))
+        # Keeping the latest string lets the next comparison succeed by identity.
+        self._parsed[name] = text, definition
+        return definition
 
     def _definition_of(self, name: str, values_by_type: dict[str, object]) -> object:
         """Returns the value of the flag's first key, and warns once if another key has a different one."""
