@@ -34,6 +34,8 @@ import {
  * @typedef {import("../calls/cluster.js").ClientOptions} ClientOptions
  */
 
+/** The largest that the server allows. It also ends a page by its size in bytes. */
+const LISTING_PAGE_SIZE = 1000;
 const CONNECTION_OPTIONS = [
   "token",
   "fetchToken",
@@ -143,7 +145,9 @@ export class Dayfly {
   }
 
   list(/** @type {Query | undefined} */ filter, /** @type {Options | undefined} */ options) {
-    return this.#pages("/v1/data", "values", filter, options);
+    // A ranking is not paged.
+    const limit = filter?.top === undefined ? LISTING_PAGE_SIZE : undefined;
+    return this.#pages("/v1/data", "values", { limit, ...filter }, options);
   }
 
   keyPage(/** @type {Query | undefined} */ filter, /** @type {Options | undefined} */ options) {
@@ -151,7 +155,9 @@ export class Dayfly {
   }
 
   keys(/** @type {Query | undefined} */ filter, /** @type {Options | undefined} */ options) {
-    return this.#pages("/v1/keys", "keys", filter, options);
+    // The server scans each key for its details, and serves nobody else meanwhile.
+    const limit = filter?.details ? undefined : LISTING_PAGE_SIZE;
+    return this.#pages("/v1/keys", "keys", { limit, ...filter }, options);
   }
 
   views(/** @type {Query | undefined} */ filter, /** @type {Options | undefined} */ options) {

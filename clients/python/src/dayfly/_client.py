@@ -134,7 +134,7 @@ class _Database(Handles[M]):
 
     @stream
     def items(
-        self, prefix: str = "", *, type: str | None = None, page_size: int = 100, fresh: Fresh | None = None
+        self, prefix: str = "", *, type: str | None = None, page_size: int = 1000, fresh: Fresh | None = None
     ) -> StreamPlan[Item]:
         """Yields all keys with this prefix and their values, fetching pages as needed."""
         return self._pages(fresh, _listing(prefix, type, limit=page_size), "values", to_item)
