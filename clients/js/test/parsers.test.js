@@ -36,6 +36,8 @@ function damage(original, pieces) {
 property("JSON without great integers is read and written as the platform does", () => {
   const value = [json(() => pick([below(99) - 50, below(1e9) / 7, 1e-9, 1e300, 2 ** 53 - 1])), "1234567890123456"];
   assert.equal(stringify(value), JSON.stringify(value));
+  // A bigint keeps the whole value from the platform's serializer.
+  assert.equal(stringify([value, 1n]), JSON.stringify([value, 1]));
   assert.deepEqual(parse(JSON.stringify(value, null, below(3))), value);
 });
 

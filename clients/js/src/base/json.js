@@ -51,13 +51,31 @@ export function parse(/** @type {string} */ text, { exactNumbers = false } = {})
 
 /** Returns true if a number may not be a safe integer, and for few texts without one. */
 function hasLongNumber(/** @type {string} */ text) {
-  // The first test is much faster, but a session token often passes it.
-  return SIXTEEN_DIGITS.test(text) && /(?:^|[^\w"])\d{16}/.test(text);
+  // The first test is much faster, but a session token or a fraction often passes it.
+  return SIXTEEN_DIGITS.test(text) && /(?:^|[^\w".])\d{16}/.test(text);
 }
 
 /** Serializes a value. Throws on values that `JSON.stringify` would turn into `null` or `{}`. */
 export function stringify(/** @type {any} */ value) {
-  return write(value, 0);
+  return typeof value === "object" && isPlain(value, 0) ? JSON.stringify(value) : write(value, 0);
+}
+
+/**
+ * Returns whether `JSON.stringify`, which is much faster than `write`, returns the same text.
+ * @returns {boolean}
+ */
+function isPlain(/** @type {any} */ value, /** @type {number} */ depth) {
+  if (depth > DEPTH_MAX) return false;
+  if (value === null || typeof value === "string" || typeof value === "boolean") return true;
+  if (typeof value !== "object") return Number.isFinite(value);
+  if (value.toJSON !== undefined) return false;
+  if (Array.isArray(value)) {
+    for (const item of value) if (!isPlain(item, depth + 1)) return false;
+    return true;
+  }
+  if (Object.getPrototypeOf(value) !== Object.prototype) return false;
+  for (const name in value) if (value[name] !== undefined && !isPlain(value[name], depth + 1)) return false;
+  return true;
 }
 
 /** Serializes a string. For a short one without escapes, this is much faster than `JSON.stringify`. */

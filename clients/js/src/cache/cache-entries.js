@@ -29,8 +29,8 @@ export async function pack(/** @type {Stored} */ { value, ...rest }) {
   if (json.length > UNCOMPRESSED_BYTES_MAX) throw tooLarge();
   // Base 64 takes four characters for three bytes.
   const bytesMax = Math.floor((VALUE_BYTES_MAX - byteLength({ ...rest, deflated: "" })) / 4) * 3;
-  const chunks = await deflate(json, bytesMax);
-  return { ...rest, deflated: btoa(chunks.map((chunk) => String.fromCharCode(...chunk)).join("")) };
+  const deflated = await new Blob(await deflate(json, bytesMax)).bytes();
+  return { ...rest, deflated: deflated.toBase64() };
 }
 
 /** Rejects as soon as the output exceeds the limit, without compressing the remaining input. */
@@ -61,7 +61,7 @@ function tooLarge() {
 
 export async function unpack(/** @type {Stored | null | undefined} */ stored) {
   if (stored?.deflated === undefined) return stored?.value;
-  const bytes = Uint8Array.from(atob(stored.deflated), (character) => character.charCodeAt(0));
+  const bytes = Uint8Array.fromBase64(stored.deflated);
   return new Response(new Blob([bytes]).stream().pipeThrough(new DecompressionStream("deflate"))).json();
 }
 
