@@ -136,8 +136,7 @@ impl FeatureScenario<'_> {
         if is_agreed && is_final { states.may_be_expired - item.agreed_expired } else { EventSet::EMPTY }
     }
 
-    /// Reports a violation for an item, unless one was already reported. Items that expired or were
-    /// retried during an upgrade are exempt, since they are checked only for convergence.
+    /// Reports a violation for an item, unless one was already reported.
     pub fn report_item_violation(&mut self, rule: Rule, index: usize, problem: &str) {
         let item = &mut self.items[index];
         // `is_excess`: the violation could come from counting a retry as a separate write. For a

@@ -128,9 +128,7 @@ impl FeatureScenario<'_> {
         if self.rng.below(2) == 0 {
             self.save_checkpoint(node)?;
         }
-        // Always stop a replica of the earlier version gracefully. If killed, it would stay in the
-        // member lists until it timed out, which delays the upgrade.
-        let is_graceful = self.members[node.0].is_earlier_version || self.rng.below(2) == 0;
+        let is_graceful = self.rng.below(2) == 0;
         self.stop(node, is_graceful)
     }
 
@@ -167,31 +165,14 @@ impl FeatureScenario<'_> {
         self.send_new_request(successor)
     }
 
-    /// Upgrades the remaining replicas one by one, and waits until no member list contains a
-    /// replica of the earlier version.
+    /// Upgrades the remaining replicas one by one.
     pub fn complete_upgrade(&mut self) -> Result<()> {
         for node in self.cluster.living() {
             if self.members[node.0].is_earlier_version {
                 self.upgrade(node)?;
             }
         }
-        // Wait until no replica lists a member of the earlier version. If such a member's shutdown
-        // message was lost, peers drop it only after their timeout for silent members.
-        loop {
-            self.converge()?;
-            let mut has_earlier = false;
-            for node in self.cluster.living() {
-                let listing = self.get(node, "/v1/members", "")?;
-                let members = listing["members"].as_array().into_iter().flatten().filter(|it| it["state"] != "gone");
-                let mut indexes =
-                    members.filter_map(|it| it["name"].as_str()?.strip_prefix('r')?.parse::<usize>().ok());
-                has_earlier |= indexes.any(|index| self.members[index].is_earlier_version);
-            }
-            if !has_earlier {
-                break;
-            }
-            self.advance(self.limits.retention_ms / 2)?;
-        }
+        self.converge()?;
         self.is_mixed = false;
         self.upgraded_at = self.cluster.now;
         self.note(None, "the upgrade is complete".into());
