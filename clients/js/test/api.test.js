@@ -69,7 +69,10 @@ test("a cluster", async (t) => {
     }
     assert.equal(await map.expire({ expiresIn: 600 }), true);
     assert.equal(await set.expireItems([long.set], { expiresIn: 600 }), true);
-    assert.deepEqual(lengths.map((length) => length < 100), Array(8).fill(true));
+    assert.deepEqual(
+      lengths.map((length) => length < 100),
+      Array(8).fill(true),
+    );
   });
 
   await t.test("batches, lists and follows a prefix", async () => {
