@@ -90,16 +90,18 @@ fn ttl_replaces_one_from_a_clock_that_is_far_ahead() {
 
 #[test]
 fn request_outranks_every_ttl_of_an_earlier_batch() {
-    let mut cluster = TwoReplicas::start(DataType::GCounter, 1);
-    let increment = |seconds| json!({"increment": 1, "expires_in": seconds});
-    cluster.send(WRITER, &cluster.batch(&vec![increment(2); 8]));
-    cluster.deliver();
-    // The peer's copy of the batch's TTL survives the deletion, and competes with the next TTL.
-    cluster.write(PEER, &json!({"increment": 1}));
-    cluster.write(WRITER, &json!({"delete": true}));
-    cluster.write(WRITER, &increment(30));
-    cluster.advance_to(4_000);
-    assert_eq!(cluster.deadlines(), [Some(30_000); 2]);
+    for (data_type, operation) in [(DataType::GCounter, "increment"), (DataType::LwwRegister, "set")] {
+        let mut cluster = TwoReplicas::start(data_type, 1);
+        let write = |seconds| json!({operation: 1, "expires_in": seconds});
+        cluster.send(WRITER, &cluster.batch(&vec![write(2); 8]));
+        cluster.deliver();
+        // The peer's copy of the batch's TTL survives the deletion, and competes with the next TTL.
+        cluster.write(PEER, &json!({operation: 1}));
+        cluster.write(WRITER, &json!({"delete": true}));
+        cluster.write(WRITER, &write(30));
+        cluster.advance_to(4_000);
+        assert_eq!(cluster.deadlines(), [Some(30_000); 2], "{data_type:?}");
+    }
 }
 
 /// Random operations on one key. Their `expires_in` counts from `BATCH_AT`, except in `history`.
