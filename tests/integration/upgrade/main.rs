@@ -11,6 +11,7 @@ mod load;
 mod scenarios;
 mod simulated;
 mod storage;
+mod stubs;
 mod too_old;
 
 use std::process::ExitCode;

@@ -27,10 +27,10 @@ pub fn writes_wait_until_it_stops() -> Result<()> {
     let config = plan.config.clone();
     let mut cluster = SimCluster::new(0, plan, &factory);
     let older = cluster.start(Config { bootstrap_ms: 0, ..config.clone() }, 0)?;
-    cluster.wake(older, AWAKE_MS)?;
+    cluster.keep_awake(older, AWAKE_MS)?;
     cluster.factory = &CoreFactory;
     let newer = cluster.start(config, 0)?;
-    cluster.wake(newer, AWAKE_MS)?;
+    cluster.keep_awake(newer, AWAKE_MS)?;
     cluster.run_for(3_000)?;
 
     let batch = r#"[{"type":"orset","key":"cart","add":["pears"]},
