@@ -203,6 +203,19 @@ impl SpinApplication {
         self.client()?.send("POST", path, &headers, body.to_string().as_bytes())
     }
 
+    /// Like [`Self::post`], but repeats the request as the clients do while a new instance is still
+    /// loading the data, which can take long on a busy machine.
+    pub fn post_once_loaded(&self, path: &str, body: &Value) -> Result<TestResponse> {
+        let until = Instant::now() + TIMEOUT;
+        loop {
+            let response = self.post(path, body)?;
+            if response.status != 503 || response.code()? != "not_yet" || Instant::now() >= until {
+                return Ok(response);
+            }
+            thread::sleep(POLL);
+        }
+    }
+
     /// Returns the status of whichever instance handles the request.
     pub fn status(&self) -> Result<StatusResponse> {
         let response = self.get("/v1/status")?;

@@ -41,7 +41,7 @@ test("closing sends a renewal that nothing waits for", async (t) => {
 
 test("closing sends the hits that are waiting for a batch", async (t) => {
   const cluster = newCluster();
-  const clients = [await open(t, cluster), await open(t, cluster)];
+  const clients = [await open(t, { ...PATIENT, ...cluster }), await open(t, { ...PATIENT, ...cluster })];
   const [limiter, other] = clients.map((db) => db.limiter("api", { limit: 100, windowMs: 600_000 }));
   await Promise.all(clients.map((db) => db.ready()));
   const hits = [limiter.hit("a")];

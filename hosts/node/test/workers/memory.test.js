@@ -33,11 +33,14 @@ async function assertFits(t, deployment, work) {
   assert.ok(peak.wasm + peak.script < BYTES_MAX);
 }
 
-/** Opens an event stream, and notes whether it has shown `marker`. A stalled one reads nothing. */
-function watch(t, url, marker, isStalled = false) {
+/**
+ * Opens an event stream, and notes whether it has shown `marker`. A stalled one reads nothing. On a
+ * busy machine the home drops others as too slow, and those reconnect, as the clients do.
+ */
+function watch(t, url, marker, isStalled = false, seen = { status: 0, hasMarker: false }) {
   return new Promise((resolve, reject) => {
     const request = get(url, { headers: { accept: "text/event-stream" }, agent: false }, (response) => {
-      const seen = { status: response.statusCode, hasMarker: false };
+      seen.status = response.statusCode;
       let tail = "";
       response.on("error", () => {});
       if (isStalled) return resolve(seen);
@@ -45,10 +48,16 @@ function watch(t, url, marker, isStalled = false) {
         seen.hasMarker ||= (tail + bytes).includes(marker);
         tail = bytes.toString("latin1", Math.max(0, bytes.length - marker.length));
       });
+      response.on("close", () => {
+        if (seen.status === 200 && !seen.hasMarker) watch(t, url, marker, false, seen).catch(() => {});
+      });
       resolve(seen);
     });
     request.on("error", reject);
-    t.after(() => request.destroy());
+    t.after(() => {
+      seen.status = 0;
+      request.destroy();
+    });
   });
 }
 
