@@ -203,13 +203,14 @@ impl SpinApplication {
         self.client()?.send("POST", path, &headers, body.to_string().as_bytes())
     }
 
-    /// Like [`Self::post`], but repeats the request as the clients do while a new instance is still
-    /// loading the data, which can take long on a busy machine.
-    pub fn post_once_loaded(&self, path: &str, body: &Value) -> Result<TestResponse> {
+    /// Like [`Self::post`], but repeats a request that was not applied, as the clients do. On a busy
+    /// machine, a new instance may still be loading the data, or the broker may lag.
+    pub fn post_with_retries(&self, path: &str, body: &Value) -> Result<TestResponse> {
         let until = Instant::now() + TIMEOUT;
         loop {
             let response = self.post(path, body)?;
-            if response.status != 503 || response.code()? != "not_yet" || Instant::now() >= until {
+            let is_postponed = response.status == 503 && ["not_yet", "busy"].contains(&&*response.code()?);
+            if !is_postponed || Instant::now() >= until {
                 return Ok(response);
             }
             thread::sleep(POLL);

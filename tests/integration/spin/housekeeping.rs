@@ -85,7 +85,7 @@ fn concurrent_writes_to_a_large_store_cost_about_their_own_size() -> Result<()> 
     let path = |writer, number| format!("/v1/data/lwwregister/{}", (writer * WRITES_EACH + number) * 997 % KEYS);
     let write = |writer| {
         (0..WRITES_EACH)
-            .try_for_each(|it| application.post_once_loaded(&path(writer, it), &json!({"set": it}))?.value().map(drop))
+            .try_for_each(|it| application.post_with_retries(&path(writer, it), &json!({"set": it}))?.value().map(drop))
     };
     thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || write(writer))).collect();

@@ -245,7 +245,7 @@ fn concurrent_writes_across_instances_are_not_lost() -> Result<()> {
     let replicas: BTreeSet<String> = thread::scope(|scope| -> Result<_> {
         let increment = || -> Result<Vec<String>> {
             let responses = (0..REQUESTS).map(|_| {
-                let response = application.post_once_loaded("/v1/data/gcounter/n", &json!({"increment": 1}))?;
+                let response = application.post_with_retries("/v1/data/gcounter/n", &json!({"increment": 1}))?;
                 // On a busy machine, the broker's confirm can time out. The write is stored by
                 // then, so it must count too.
                 if response.status == 503 && response.code()? == "unconfirmed" {

@@ -23,7 +23,7 @@ fn post(path: &str, body: &str) -> Request {
 /// Checks that a renewal is rejected while a replica of 0.2.0 runs, and holds once that has stopped.
 pub fn writes_wait_until_it_stops() -> Result<()> {
     let factory = ComponentFactory(EarlierComponent::stored(RELEASE_0_2_0)?.runtime(Side::Earlier)?);
-    let plan = SimPlan { is_broker_ordered: true, awake_ms: AWAKE_MS, ..SimPlan::fault_free() };
+    let plan = SimPlan { folds: true, is_broker_ordered: true, awake_ms: AWAKE_MS, ..SimPlan::fault_free() };
     let config = plan.config.clone();
     let mut cluster = SimCluster::new(0, plan, &factory);
     let older = cluster.start(Config { bootstrap_ms: 0, ..config.clone() }, 0)?;
