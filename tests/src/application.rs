@@ -203,8 +203,8 @@ impl SpinApplication {
         self.client()?.send("POST", path, &headers, body.to_string().as_bytes())
     }
 
-    /// Like [`Self::post`], but repeats a request that was not applied, as the clients do. On a busy
-    /// machine, a new instance may still be loading the data, or the broker may lag.
+    /// Like [`Self::post`], but repeats a request that was not applied, as the clients do. On a
+    /// busy machine, a new instance may still be loading the data, or the broker may lag.
     pub fn post_with_retries(&self, path: &str, body: &Value) -> Result<TestResponse> {
         let until = Instant::now() + TIMEOUT;
         loop {

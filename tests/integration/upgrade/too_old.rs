@@ -1,4 +1,4 @@
-//! Runs the current version beside 0.2.0, which deletes values whose TTL a later release has renewed.
+//! Runs the current version beside 0.2.0, which deletes values that a later release has renewed.
 
 use anyhow::{Result, ensure};
 use dayfly_core::config::Config;
@@ -20,7 +20,7 @@ fn post(path: &str, body: &str) -> Request {
     Request { method: "POST".into(), body: body.into(), ..get_request(path) }
 }
 
-/// Checks that a renewal is rejected while a replica of 0.2.0 runs, and holds once that has stopped.
+/// Checks that a renewal is rejected while 0.2.0 runs, and takes effect once that has stopped.
 pub fn writes_wait_until_it_stops() -> Result<()> {
     let factory = ComponentFactory(EarlierComponent::stored(RELEASE_0_2_0)?.runtime(Side::Earlier)?);
     let plan = SimPlan { folds: true, is_broker_ordered: true, awake_ms: AWAKE_MS, ..SimPlan::fault_free() };

@@ -155,7 +155,7 @@ export class Dayfly {
   }
 
   keys(/** @type {Query | undefined} */ filter, /** @type {Options | undefined} */ options) {
-    // The server scans each key for its details, and serves nobody else meanwhile.
+    // The server scans each key for its details, which delays other requests.
     const limit = filter?.details ? undefined : LISTING_PAGE_SIZE;
     return this.#pages("/v1/keys", "keys", { limit, ...filter }, options);
   }

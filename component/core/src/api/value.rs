@@ -74,7 +74,7 @@ impl ApiResponse {
         Self::page(store, name, data_type, page).with_member("exists", exists)
     }
 
-    /// Builds the response to a single-key write that returns no value, only whether the key exists.
+    /// Builds the response to a single-key write that returns only whether the key exists.
     pub fn existence(store: &Store, name: &str, data_type: DataType) -> Self {
         let exists = store.has_visible_key(name, data_type);
         Self::json(200, item(name, data_type, None, None).into_bytes()).with_member("exists", Some(exists.to_string()))
