@@ -388,6 +388,7 @@ impl Replica {
         self.claims.reset(&unsettled);
         self.unsent.keep(unsettled, &mut self.node.store);
         self.node.reincarnate(turn);
+        self.node.clocks.resume(turn.now);
         self.collector = Collector::default();
         self.collector.advance_time(&mut self.node, turn.now);
         self.watches.invalidate(&mut self.node.store);

@@ -121,3 +121,22 @@ fn check_ttl_from_fast_clock(ahead_ms: i64, earlier: usize, later: usize) {
         }
     }
 }
+
+/// A replica that was paused during an invocation runs past the time that it announced.
+#[test]
+fn peer_that_overruns_its_awake_period_does_not_postpone_expiry() {
+    let mut cluster = cluster(SimPlan { folds: true, ..SimPlan::fault_free() });
+    let paused = cluster.start(config(&cluster.plan, "paused", true), 0).expect("a start");
+    cluster.wake(paused, 600_000).expect("a wake");
+    cluster.call_core(paused, |replica, turn| replica.wake(turn.now.plus_ms(20_000), turn)).expect("a wake");
+    cluster.run_for(400_000).expect("a run");
+    let joiner = join(&mut cluster, "joiner", false);
+    cluster.run_for(1_000).expect("a run");
+
+    let read = get_request("/v1/data/lwwregister/code");
+    let write = Request { method: "POST".into(), body: br#"{"set": 1, "expires_in": 2}"#.into(), ..read.clone() };
+    assert_eq!(cluster.query(paused, &write).expect("a call").status, 200);
+    cluster.run_for(2_500).expect("a run");
+    assert_eq!(cluster.query(joiner, &read).expect("a call").status, 404);
+    assert_eq!(status(&mut cluster, joiner, "clocks_off"), serde_json::json!([]));
+}

@@ -16,9 +16,7 @@ const SAMPLE_MS: u64 = 300_000;
 /// How long after resuming a replica may still receive frames that were queued during the pause.
 const BACKLOG_MS: u64 = 3_000;
 
-/// An offset larger than this cannot be explained by message delay.
-const FAR_MS: u64 = 300_000;
-/// How closely a second sample has to agree with an offset to confirm it.
+/// How closely a later sample has to agree with a confirmed offset to keep it confirmed.
 const AGREEMENT_MS: u64 = 250;
 
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +24,7 @@ struct ClockOffset {
     /// How far the peer's clock is ahead of ours. Negative if it is behind.
     ahead_ms: i64,
     measured_at: Timestamp,
-    /// Whether an echo or a later frame showed the offset, so that message delay is not its cause.
+    /// Whether an echo showed the offset. Any other frame may have been delayed for any time.
     is_confirmed: bool,
 }
 
@@ -53,13 +51,11 @@ impl Clocks {
         }
         let sample = ClockOffset { ahead_ms, measured_at: now, is_confirmed: false };
         if let Some(known) = self.seen.get_mut(name) {
-            let age_ms = now.since_ms(known.measured_at);
-            let is_confirmed = age_ms >= BACKLOG_MS && ahead_ms.abs_diff(known.ahead_ms) <= AGREEMENT_MS;
-            if age_ms >= SAMPLE_MS {
-                *known = sample;
+            if now.since_ms(known.measured_at) >= SAMPLE_MS {
+                let is_confirmed = known.is_confirmed && ahead_ms.abs_diff(known.ahead_ms) <= AGREEMENT_MS;
+                *known = ClockOffset { is_confirmed, ..sample };
             }
             known.ahead_ms = ahead_ms.max(known.ahead_ms);
-            known.is_confirmed |= is_confirmed;
         } else if self.seen.len() < CLOCKS_MAX {
             self.seen.insert(name.to_owned(), sample);
         }
@@ -88,10 +84,9 @@ impl Clocks {
         self.seen.len()
     }
 
-    /// Returns whether the peer's clock offset was confirmed by a second sample or is too large to
-    /// be caused by one delayed frame.
+    /// Returns whether an echo has confirmed the peer's clock offset.
     pub fn is_certain(&self, name: &str) -> bool {
-        self.seen.get(name).is_some_and(|offset| offset.is_confirmed || offset.ahead_ms.unsigned_abs() > FAR_MS)
+        self.seen.get(name).is_some_and(|offset| offset.is_confirmed)
     }
 
     /// Returns a peer whose offset exceeds `by_ms` and was measured within the last `by_ms`.
@@ -130,21 +125,22 @@ mod tests {
     }
 
     #[test]
-    fn an_offset_is_certain_if_it_is_huge_or_measured_twice() {
+    fn only_an_echo_makes_an_offset_certain() {
         let mut clocks = Clocks::default();
+        for name in ["echoed", "changed"] {
+            clocks.note_echo(name, -30_000, Timestamp(0));
+        }
         for (name, ahead_ms, at) in [
             ("huge", -86_400_000, 0),
-            ("twice", -30_000, 0),
-            ("twice", -30_100, 5_000),
-            ("backlog", -30_000, 0),
-            ("backlog", -30_000, 10),
-            ("delays", -30_000, 0),
-            ("delays", -9_000, 5_000),
+            ("lagging", -30_000, 0),
+            ("lagging", -30_100, 5_000),
+            ("echoed", -30_100, SAMPLE_MS),
+            ("changed", -90_000, SAMPLE_MS),
         ] {
             clocks.note(name, ahead_ms, Timestamp(at));
         }
-        let certain = ["huge", "twice", "backlog", "delays"].map(|name| clocks.is_certain(name));
-        assert_eq!(certain, [true, true, false, false]);
+        let certain = ["huge", "lagging", "echoed", "changed"].map(|name| clocks.is_certain(name));
+        assert_eq!(certain, [false, false, true, false]);
     }
 
     #[test]

@@ -144,12 +144,6 @@ impl AntiEntropy {
         mut writes: EncodedWrites<'_>,
         turn: &mut Turn<'_>,
     ) {
-        // Each peer announces how long it will keep running. If that time has passed on our clock
-        // but the peer still responds, its clock is behind ours by at least the difference.
-        let over_ms = turn.now.since_ms(from.record.awake_until);
-        if over_ms > node.config.skew_ms && node.members.is_heard_steadily(from.name(), over_ms, turn.now) {
-            node.note_clock(from.name(), -i64::try_from(over_ms).unwrap_or(i64::MAX), turn.now);
-        }
         if !node.observe_sender(from, DigestFreshness::Transient, turn) {
             return;
         }
