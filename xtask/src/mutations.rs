@@ -176,6 +176,7 @@ impl SourceMutation {
 /// quickly.
 struct MutationWorkspace {
     directory: PathBuf,
+    /// An unchanged copy of the core, so that the real one can be edited during a run.
     core: PathBuf,
     cargo: OsString,
 }
@@ -210,8 +211,10 @@ impl MutationWorkspace {
             }
         }
         copy(&workspace.root.join("tests/fixtures"), &directory.join("tests/fixtures"))?;
+        let core = workspace.cleared(directory.join("original"))?;
+        copy(&workspace.root.join(CORE), &core)?;
         let cargo = workspace.cargo().get_program().to_owned();
-        Ok(Self { directory, core: workspace.root.join(CORE), cargo })
+        Ok(Self { directory, core, cargo })
     }
 
     /// Overwrites the scratch copy of the mutation's file with `change` applied to the original
