@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_test_support::ScratchPath;
-use dayfly_test_support::poll::TIMEOUT;
+use dayfly_test_support::poll::{TIMEOUT, await_that};
 use serde_json::Value;
 
 use crate::client::RawHttpClient;
@@ -203,23 +203,9 @@ impl SpinApplication {
         self.client()?.send("POST", path, &headers, body.to_string().as_bytes())
     }
 
-    /// Like [`Self::post`], but repeats a request that was not applied, as the clients do. On a
-    /// busy machine, a new instance may still be loading the data, or the broker may lag.
-    pub fn post_with_retries(&self, path: &str, body: &Value) -> Result<TestResponse> {
-        let until = Instant::now() + TIMEOUT;
-        loop {
-            let response = self.post(path, body)?;
-            let is_postponed = response.status == 503 && ["not_yet", "busy"].contains(&&*response.code()?);
-            if !is_postponed || Instant::now() >= until {
-                return Ok(response);
-            }
-            thread::sleep(POLL);
-        }
-    }
-
     /// Returns the status of whichever instance handles the request.
     pub fn status(&self) -> Result<StatusResponse> {
-        let response = self.get("/v1/status")?;
+        let response = with_retries(|| self.get("/v1/status"))?;
         ensure!(response.status == 200, "{} {}", response.status, String::from_utf8_lossy(&response.body));
         serde_json::from_slice(&response.body).context("the status does not match docs/reference/http-api.md")
     }
@@ -369,4 +355,16 @@ mod tests {
         ensure!(broker_address("127.0.0.1:5690").is_err());
         Ok(())
     }
+}
+
+/// Repeats a request that was not applied, as the clients do. A new instance may still be loading
+/// the data or be unable to load a failing store, and the broker may lag.
+pub fn with_retries(send: impl Fn() -> Result<TestResponse>) -> Result<TestResponse> {
+    let mut last = None;
+    await_that("an instance applies the request", || {
+        let response = last.insert(send()?);
+        let is_unloaded = String::from_utf8_lossy(&response.body).contains("cannot load the state");
+        Ok(!is_unloaded && (response.status != 503 || !["not_yet", "busy"].contains(&&*response.code()?)))
+    })?;
+    last.context("no request was sent")
 }

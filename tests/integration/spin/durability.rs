@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::TestResponse;
 use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory};
+use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory, with_retries};
 use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use serde_json::{Value, json};
 
@@ -137,8 +137,8 @@ fn while_the_store_fails_no_read_reveals_an_unstored_write() -> Result<()> {
         &[("idle_ms", "60000")],
         &["--idle-ms", "120000"],
     )?;
-    let increment = || at_loaded_instance(|| application.post(SHOWN, &json!({"increment": 1})));
-    let read = || at_loaded_instance(|| application.get(SHOWN));
+    let increment = || with_retries(|| application.post(SHOWN, &json!({"increment": 1})));
+    let read = || with_retries(|| application.get(SHOWN));
     increment()?.value()?;
     let (directory, moved) = (deployment.state.state(), deployment.state.state().with_extension("moved"));
     fs::rename(&directory, &moved)?;
@@ -146,22 +146,11 @@ fn while_the_store_fails_no_read_reveals_an_unstored_write() -> Result<()> {
     ensure!(increment()?.code()? == "unconfirmed");
     let held = read()?;
     ensure!(held.status == 503 && held.code()? == "no_replica" && held.header("retry-after").is_some(), "{held:?}");
-    ensure!(at_loaded_instance(|| application.get("/v1/status"))?.status == 200);
+    application.status()?;
     fs::rename(&moved, &directory)?;
     await_that("the write is stored", || Ok(application.get(SHOWN)?.value().is_ok_and(|value| value == 2)))?;
     ensure!(deployment.recover(application)?.get(SHOWN)?.value()? == json!(2));
     Ok(())
-}
-
-/// While an instance waits for its store, the platform may give a request to a new one. That cannot
-/// load a failing store and applies nothing, so the request is repeated.
-fn at_loaded_instance(send: impl Fn() -> Result<TestResponse>) -> Result<TestResponse> {
-    let mut response = None;
-    await_that("an instance with the data responds", || {
-        let body = &response.insert(send()?).body;
-        Ok(!String::from_utf8_lossy(body).contains("cannot load the state"))
-    })?;
-    response.context("no request was sent")
 }
 
 /// The platform, cluster name and key-value store of one application.

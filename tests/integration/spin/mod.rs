@@ -24,7 +24,7 @@ use dayfly_conformance::http::TestResponse;
 use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
 use dayfly_test_support::throttle::OutageProxy;
-use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory, broker_address};
+use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory, broker_address, with_retries};
 use dayfly_tests::control::queues;
 use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
 use serde_json::{Value, json};
@@ -245,7 +245,7 @@ fn concurrent_writes_across_instances_are_not_lost() -> Result<()> {
     let replicas: BTreeSet<String> = thread::scope(|scope| -> Result<_> {
         let increment = || -> Result<Vec<String>> {
             let responses = (0..REQUESTS).map(|_| {
-                let response = application.post_with_retries("/v1/data/gcounter/n", &json!({"increment": 1}))?;
+                let response = with_retries(|| application.post("/v1/data/gcounter/n", &json!({"increment": 1})))?;
                 // On a busy machine, the broker's confirm can time out. The write is stored by
                 // then, so it must count too.
                 if response.status == 503 && response.code()? == "unconfirmed" {

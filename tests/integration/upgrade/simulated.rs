@@ -6,14 +6,15 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use dayfly_core::config::Config;
-use dayfly_core::http::Request;
 use dayfly_tests::component::ComponentFactory;
 use dayfly_tests::instance::CoreFactory;
-use dayfly_tests::simulation::client::get_request;
+use dayfly_tests::simulation::client::{get_request, json_request};
 use dayfly_tests::simulation::cluster::SimCluster;
 use dayfly_tests::simulation::features::{Situation, run_seeds};
+use dayfly_tests::simulation::node::SimNodeId;
 use dayfly_tests::simulation::plan::SimPlan;
 use dayfly_tests::simulation::seeds::{fraction, occurred, require_coverage, seeds};
+use serde_json::json;
 
 use crate::cluster::Side;
 use crate::earlier::EarlierComponent;
@@ -43,25 +44,30 @@ pub fn coverage(earlier: &EarlierComponent) -> Result<()> {
 /// after being disconnected for so long that it has forgotten the other members.
 pub fn long_outage(earlier: &EarlierComponent) -> Result<()> {
     let factory = ComponentFactory(earlier.runtime(Side::Earlier)?);
-    let mut plan = SimPlan { folds: true, is_broker_ordered: true, awake_ms: 10_000, ..SimPlan::fault_free() };
-    plan.config.retention_ms = 30_000;
-    let config = plan.config.clone();
-    let mut cluster = SimCluster::new(0, plan, &factory);
-    let older = cluster.start(Config { bootstrap_ms: 0, ..config.clone() }, 0)?;
-    cluster.wake(older, 10_000)?;
-    cluster.factory = &CoreFactory;
-    let newer = cluster.start(config, 0)?;
-    cluster.wake(newer, 10_000)?;
-    cluster.run_for(3_000)?;
-
+    let (mut cluster, [older, newer]) = mixed_pair(&factory, |config| config.retention_ms = 30_000)?;
     cluster.disconnect(newer);
     cluster.run_for(60_000)?;
     let path = "/v1/data/gcounter/k";
-    let body = br#"{"increment":1,"expires_in":600}"#.to_vec();
-    cluster.query(newer, &Request { method: "POST".into(), body, ..get_request(path) })?;
+    cluster.query(newer, &json_request("POST", path, &json!({"increment": 1, "expires_in": 600})))?;
     cluster.reconnect(newer);
     cluster.run_for(20_000)?;
     let response = cluster.query(older, &get_request(path))?;
     ensure!(response.status == 200, "the older replica responds with {}", String::from_utf8_lossy(&response.body));
     Ok(())
+}
+
+/// Starts a replica of `earlier` and then a current one, and lets them meet.
+pub fn mixed_pair(earlier: &ComponentFactory, adjust: fn(&mut Config)) -> Result<(SimCluster<'_>, [SimNodeId; 2])> {
+    const AWAKE_MS: u64 = 10_000;
+    let mut plan = SimPlan { folds: true, is_broker_ordered: true, awake_ms: AWAKE_MS, ..SimPlan::fault_free() };
+    adjust(&mut plan.config);
+    let config = plan.config.clone();
+    let mut cluster = SimCluster::new(0, plan, earlier);
+    let older = cluster.start(Config { bootstrap_ms: 0, ..config.clone() }, 0)?;
+    cluster.keep_awake(older, AWAKE_MS)?;
+    cluster.factory = &CoreFactory;
+    let newer = cluster.start(config, 0)?;
+    cluster.keep_awake(newer, AWAKE_MS)?;
+    cluster.run_for(3_000)?;
+    Ok((cluster, [older, newer]))
 }

@@ -1,43 +1,28 @@
 //! Runs the current version beside 0.2.0, which deletes values that a later release has renewed.
 
 use anyhow::{Result, ensure};
-use dayfly_core::config::Config;
-use dayfly_core::http::Request;
 use dayfly_tests::component::ComponentFactory;
-use dayfly_tests::instance::CoreFactory;
-use dayfly_tests::simulation::client::get_request;
-use dayfly_tests::simulation::cluster::SimCluster;
-use dayfly_tests::simulation::plan::SimPlan;
+use dayfly_tests::simulation::client::{get_request, json_request};
+use serde_json::json;
 
 use crate::cluster::Side;
 use crate::earlier::EarlierComponent;
+use crate::simulated::mixed_pair;
 
 const RELEASE_0_2_0: &str = "34170a2852c3fd271bffa2caec259e391dd51a6d";
-const AWAKE_MS: u64 = 10_000;
 const CART: &str = "/v1/data/orset/cart";
-
-fn post(path: &str, body: &str) -> Request {
-    Request { method: "POST".into(), body: body.into(), ..get_request(path) }
-}
 
 /// Checks that a renewal is rejected while 0.2.0 runs, and takes effect once that has stopped.
 pub fn writes_wait_until_it_stops() -> Result<()> {
     let factory = ComponentFactory(EarlierComponent::stored(RELEASE_0_2_0)?.runtime(Side::Earlier)?);
-    let plan = SimPlan { folds: true, is_broker_ordered: true, awake_ms: AWAKE_MS, ..SimPlan::fault_free() };
-    let config = plan.config.clone();
-    let mut cluster = SimCluster::new(0, plan, &factory);
-    let older = cluster.start(Config { bootstrap_ms: 0, ..config.clone() }, 0)?;
-    cluster.keep_awake(older, AWAKE_MS)?;
-    cluster.factory = &CoreFactory;
-    let newer = cluster.start(config, 0)?;
-    cluster.keep_awake(newer, AWAKE_MS)?;
+    let (mut cluster, [older, newer]) = mixed_pair(&factory, |_| {})?;
+    let batch = json!([
+        {"type": "orset", "key": "cart", "add": ["pears"]},
+        {"type": "orset", "key": "cart", "expire": true, "expires_in": 300},
+    ]);
+    ensure!(cluster.query(older, &json_request("POST", "/v1/batch", &batch))?.status == 200, "0.2.0 rejects the cart");
     cluster.run_for(3_000)?;
-
-    let batch = r#"[{"type":"orset","key":"cart","add":["pears"]},
-        {"type":"orset","key":"cart","expire":true,"expires_in":300}]"#;
-    ensure!(cluster.query(older, &post("/v1/batch", batch))?.status == 200, "0.2.0 rejects the cart");
-    cluster.run_for(3_000)?;
-    let renewal = post(CART, r#"{"expire":true,"expires_in":3600}"#);
+    let renewal = json_request("POST", CART, &json!({"expire": true, "expires_in": 3600}));
     let rejection = String::from_utf8(cluster.query(newer, &renewal)?.body)?;
     ensure!(rejection.contains("needs_upgrade"), "the renewal beside 0.2.0 got {rejection}");
 

@@ -115,6 +115,11 @@ pub fn get_request(path: &str) -> Request {
     Request { method: "GET".into(), path: path.into(), ..Request::default() }
 }
 
+/// Builds a request with a JSON body.
+pub fn json_request(method: &str, path: &str, body: &Value) -> Request {
+    Request { method: method.into(), body: body.to_string().into_bytes(), ..get_request(path) }
+}
+
 /// Returns the value of the response header `name`.
 pub fn header<'r>(response: &'r Response, name: &str) -> Option<&'r str> {
     response.headers.iter().find(|(header, _)| header == name).map(|(_, value)| value.as_str())

@@ -10,8 +10,8 @@ use super::knowledge::EventSet;
 use super::reading::RADIX;
 use super::report::{Rule, Situation};
 use super::scenario::{FeatureScenario, LEVEL};
-use super::writes::{Observation, json_request};
-use crate::client::{get_request, header};
+use super::writes::Observation;
+use crate::client::{get_request, header, json_request};
 use crate::node::SimNodeId;
 
 /// A test trigger that counts its firings in a `gcounter` named after the trigger.

@@ -9,8 +9,7 @@ use serde_json::Value;
 
 use super::report::{Rule, Situation};
 use super::scenario::FeatureScenario;
-use super::writes::json_request;
-use crate::client::get_request;
+use crate::client::{get_request, json_request};
 use crate::node::SimNodeId;
 
 /// Returns whether `copy` lists the same values as `listing`, and ends none of them sooner. A read

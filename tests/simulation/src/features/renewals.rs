@@ -14,7 +14,7 @@ use super::knowledge::EventSet;
 use super::renewal_model::RenewalState;
 use super::report::{Rule, Situation};
 use super::scenario::FeatureScenario;
-use super::writes::json_request;
+use crate::client::json_request;
 use crate::generate::pick;
 use crate::node::SimNodeId;
 use crate::rng::SimRng;

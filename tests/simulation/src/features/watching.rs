@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::report::Rule;
 use super::scenario::FeatureScenario;
-use super::writes::json_request;
+use crate::client::json_request;
 use crate::node::SimNodeId;
 
 impl FeatureScenario<'_> {

@@ -14,7 +14,7 @@ use super::knowledge::{EventSet, Viewpoint};
 use super::reading::RADIX;
 use super::report::{Rule, Situation};
 use super::scenario::{FeatureScenario, LEVEL};
-use crate::client::header;
+use crate::client::{header, json_request};
 use crate::generate::pick;
 use crate::node::{SimNodeId, SimNodePhase};
 
@@ -87,10 +87,6 @@ pub struct RequestAttempt {
     /// Whether the replica was connected to the broker when the request arrived.
     was_connected: bool,
     arrived_at: u64,
-}
-
-pub fn json_request(method: &str, path: &str, body: &Value) -> Request {
-    Request { method: method.into(), path: path.into(), body: body.to_string().into_bytes(), ..Request::default() }
 }
 
 impl FeatureScenario<'_> {
