@@ -42,7 +42,7 @@ export class DayflyProvider {
       prefix,
       { deadlineMs, fresh },
       {
-        changed: (flagsChanged) => this.events.emit(ProviderEvents.ConfigurationChanged, { flagsChanged }),
+        changed: (names) => this.#reportChanges(names),
         status: (status, message) => this.events.emit(EVENTS[status], { message }),
       },
     );
@@ -50,6 +50,11 @@ export class DayflyProvider {
     const mayServeWatch = !(fresh ?? Reflect.get(db, FRESH)) && !involvesFunction(db);
     const isWatching = watch ?? !involvesFunction(db);
     this.initialize = () => (isWatching ? this.#source.start(mayServeWatch) : this.#initializeWithoutWatch());
+  }
+
+  #reportChanges(/** @type {string[]} */ flagsChanged) {
+    for (const name of flagsChanged) this.#parsed.delete(name);
+    this.events.emit(ProviderEvents.ConfigurationChanged, { flagsChanged });
   }
 
   #initializeWithoutWatch() {
@@ -89,7 +94,10 @@ export class DayflyProvider {
     }
     try {
       const { text, isStale } = await this.#source.get(name);
-      if (text === undefined) return failure(ErrorCode.FLAG_NOT_FOUND, `there is no key "${this.#prefix + name}"`);
+      if (text === undefined) {
+        this.#parsed.delete(name);
+        return failure(ErrorCode.FLAG_NOT_FOUND, `there is no key "${this.#prefix + name}"`);
+      }
       const result = this.#rulesOf(name, text).evaluate(name, String(id));
       // The caller may change an object, which the rules must not share.
       if (typeof result.value === "object") result.value = structuredClone(result.value);

@@ -139,6 +139,7 @@ class DayflyProvider(AbstractProvider):
         except DayflyError as error:
             return failure(ErrorCode.GENERAL, error)
         if stored.text is None:
+            self._parsed.pop(name, None)
             return failure(ErrorCode.FLAG_NOT_FOUND, f"there is no key {self._prefix + name!r}")
         try:
             value, reason, variant = evaluate(name, self._parse(name, stored.text), None if id is None else str(id))
@@ -175,6 +176,8 @@ class DayflyProvider(AbstractProvider):
         return first
 
     def _report_changes(self, names: list[str]) -> None:
+        for name in names:
+            self._parsed.pop(name, None)
         self.emit_provider_configuration_changed(ProviderEventDetails(flags_changed=names))
 
     def _report_status(self, status: FlagStatus, message: str | None) -> None:
