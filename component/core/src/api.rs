@@ -168,7 +168,7 @@ impl CallKind {
     /// Returns whether the call writes data.
     pub fn is_write(&self) -> bool {
         match self {
-            Self::Group(group) => group.kind == group::GroupKind::Writes,
+            Self::Group(group) => group.kind != group::GroupKind::Reads,
             kind => matches!(kind, Self::Write { .. } | Self::Import(_)),
         }
     }

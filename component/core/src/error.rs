@@ -89,8 +89,8 @@ pub enum RequestError {
     SaveUnsupported,
     #[error(
         "unknown path; the API has /v1/data/TYPE/KEY, /v1/data, /v1/read, /v1/watch, /v1/batch, /v1/keys, \
-        /v1/group/reads, /v1/group/writes, /v1/views, /v1/triggers, /v1/export, /v1/import, /v1/members, \
-        /v1/status, /v1/usage, /v1/grants and /v1/openapi.json"
+        /v1/group/reads, /v1/group/writes, /v1/group/mixed, /v1/views, /v1/triggers, /v1/export, /v1/import, \
+        /v1/members, /v1/status, /v1/usage, /v1/grants and /v1/openapi.json"
     )]
     NoSuchPath,
     #[error(

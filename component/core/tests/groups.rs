@@ -10,6 +10,7 @@ use crate::stepped::{BEGIN, SteppedReplica, bodies};
 
 const READS: &str = "/v1/group/reads";
 const WRITES: &str = "/v1/group/writes";
+const MIXED: &str = "/v1/group/mixed";
 
 fn start(name: &str, seed: u64) -> SteppedReplica {
     let mut stepped = SteppedReplica::start(name, 32, seed);
@@ -93,16 +94,21 @@ fn random_read(rng: &mut Rng) -> Value {
     }
 }
 
+fn random_read_or_write(rng: &mut Rng) -> Value {
+    if below(rng, 2) == 0 { random_read(rng) } else { random_write(rng) }
+}
+
 #[test]
 fn grouped_and_single_calls_give_the_same_results() {
     let (mut grouped_count, mut deferred_count) = (0, 0);
     for seed in 0..20 {
         let (mut rng, mut grouped, mut single) = (Rng::new(seed), start("a", seed), start("a", seed));
         for round in 0..16 {
-            let (at, is_write) = (round * 400, round % 2 == 0);
-            let random_call = if is_write { random_write } else { random_read };
+            let kinds: [(_, fn(&mut Rng) -> Value); 3] =
+                [(WRITES, random_write), (READS, random_read), (MIXED, random_read_or_write)];
+            let (at, (path, random_call)) = (round * 400, kinds[round as usize % 3]);
             let calls = Vec::from_iter((0..=below(&mut rng, 30)).map(|_| random_call(&mut rng)));
-            let (_, results) = send_group(&mut grouped, at, if is_write { WRITES } else { READS }, &calls);
+            let (_, results) = send_group(&mut grouped, at, path, &calls);
             let (deferred, served): (Vec<_>, Vec<_>) = calls.iter().zip(&results).partition(|it| is_deferred(it.1));
             (grouped_count, deferred_count) = (grouped_count + served.len(), deferred_count + deferred.len());
             for (call, result) in served {
@@ -188,6 +194,19 @@ fn write_does_not_overtake_a_rejected_one() {
     let (_, results) = send_group(&mut stepped, 1, WRITES, &calls);
     assert_eq!(results[1]["body"]["error"]["code"], "overflow");
     assert_eq!(Vec::from_iter(results.iter().map(is_deferred)), [false, false, true, false, false]);
+}
+
+#[test]
+fn write_does_not_overtake_a_read_unless_that_has_its_result() {
+    let mut stepped = start("a", 1);
+    let get = |key: &str| json!({"method": "GET", "path": format!("/v1/data/gcounter/{key}")});
+    let add =
+        |key: &str| json!({"method": "POST", "path": format!("/v1/data/gcounter/{key}"), "body": {"increment": 1}});
+    let calls = [get("new"), add("new"), get("new"), get("new?until=2"), add("new"), add("other")];
+    let (response, results) = send_group(&mut stepped, 1, MIXED, &calls);
+    assert_eq!(Vec::from_iter(results.iter().map(|result| &result["status"])), [404, 200, 200, 503, 503, 200]);
+    assert_eq!(results[2]["body"]["value"], 1);
+    assert!(response.after.is_some(), "the response does not wait for the writes");
 }
 
 #[test]

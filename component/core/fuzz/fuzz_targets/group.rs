@@ -19,7 +19,7 @@ fuzz_target!(|text: &str| {
         format!(r#"[{{"method":"GET","path":"/v1/{text}"}}]"#),
         format!(r#"[{{"method":"POST","path":"/v1/batch","body":{text}}}]"#),
     ];
-    for path in ["/v1/group/reads", "/v1/group/writes"] {
+    for path in ["/v1/group/reads", "/v1/group/writes", "/v1/group/mixed"] {
         for body in &bodies {
             let request =
                 Request { method: "POST".into(), path: path.into(), body: body.clone().into(), ..Request::default() };

@@ -1,5 +1,4 @@
-//! The request and response of `POST /v1/group/reads` and `POST /v1/group/writes`, which carry many
-//! independent calls.
+//! The request and response of `POST /v1/group/KIND`, which carries many independent calls.
 //!
 //! The calls share the group's access token, session token, freshness and confirmation. The kind is
 //! in the path, because a host admits reads and writes by different rules.
@@ -11,6 +10,7 @@ use crate::types::operation::Operation;
 
 pub const READS_PATH: &str = "/v1/group/reads";
 pub const WRITES_PATH: &str = "/v1/group/writes";
+pub const MIXED_PATH: &str = "/v1/group/mixed";
 pub const CALLS_MAX: usize = 256;
 /// The headers that belong to a call. All others belong to the group.
 const CALL_HEADERS: [&str; 4] = ["idempotency-key", "dayfly-retry", "dayfly-observed", "prefer"];
@@ -19,6 +19,8 @@ const CALL_HEADERS: [&str; 4] = ["idempotency-key", "dayfly-retry", "dayfly-obse
 pub enum GroupKind {
     Reads,
     Writes,
+    /// Reads and writes. A host admits it as a write.
+    Mixed,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,12 +37,16 @@ pub struct GroupResults {
 
 /// Returns whether `request` is a group.
 pub fn is_group(request: &Request) -> bool {
-    request.method == "POST" && matches!(&*request.path, READS_PATH | WRITES_PATH)
+    request.method == "POST" && matches!(&*request.path, READS_PATH | WRITES_PATH | MIXED_PATH)
 }
 
 impl Group {
     pub fn parse(request: &Request) -> Result<Self, RequestError> {
-        let kind = if request.path == READS_PATH { GroupKind::Reads } else { GroupKind::Writes };
+        let kind = match &*request.path {
+            READS_PATH => GroupKind::Reads,
+            WRITES_PATH => GroupKind::Writes,
+            _ => GroupKind::Mixed,
+        };
         if let Some(name) = header::find_any(&request.headers, &CALL_HEADERS[..3]) {
             return Err(RequestError::BadRequest(format!("the header {name} belongs to a call, not to its group")));
         }
@@ -98,14 +104,15 @@ impl GroupKind {
         RequestError::BadRequest(match self {
             Self::Reads => format!("{READS_PATH} takes only the GET of a key, and POST /v1/read"),
             Self::Writes => format!("{WRITES_PATH} takes only the POST or DELETE of a key, and POST /v1/batch"),
+            Self::Mixed => format!("{MIXED_PATH} takes only the calls of {READS_PATH} and {WRITES_PATH}"),
         })
     }
 
     fn accepts(self, call: &CallKind) -> bool {
         match call {
-            CallKind::Read { .. } | CallKind::ReadMany(_) => self == Self::Reads,
+            CallKind::Read { .. } | CallKind::ReadMany(_) => self != Self::Writes,
             CallKind::Write { operations, .. } => {
-                self == Self::Writes && !matches!(operations[..], [(.., Operation::Record(..))])
+                self != Self::Reads && !matches!(operations[..], [(.., Operation::Record(..))])
             }
             _ => false,
         }

@@ -74,7 +74,7 @@ const GROUP: ApiRoute = ApiRoute {
     ..WRITE
 };
 
-pub static ROUTES: [ApiRoute; 26] = [
+pub static ROUTES: [ApiRoute; 27] = [
     ApiRoute {
         path: KEY_PATH,
         id: "read_{type}",
@@ -145,6 +145,13 @@ pub static ROUTES: [ApiRoute; 26] = [
         path: group::WRITES_PATH,
         id: "group_writes",
         summary: "Run many independent writes",
+        headers: &["dayfly-after", "dayfly-context", "prefer"],
+        ..GROUP
+    },
+    ApiRoute {
+        path: group::MIXED_PATH,
+        id: "group_mixed",
+        summary: "Run many independent reads and writes",
         headers: &["dayfly-after", "dayfly-context", "prefer"],
         ..GROUP
     },

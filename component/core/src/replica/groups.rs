@@ -2,8 +2,8 @@
 //!
 //! A response can wait for only one frame, so all writes of a group share one. A call that cannot
 //! be part of it, or that would have to wait, is not applied. The client then sends it alone.
-//! Nor are the later writes to the keys of any failed write. They would overtake it if the response
-//! is lost and its retry succeeds.
+//! Nor are the later calls on the keys of any failed call, which would overtake its retry. Only a
+//! group of reads has no order to keep.
 
 use std::collections::BTreeSet;
 
@@ -24,13 +24,13 @@ const RESULTS_MAX_BYTES: usize = 256 << 10;
 /// An estimate of what a write adds to a frame, apart from its path and body.
 const WRITE_OVERHEAD_BYTES: usize = 160;
 
-/// The keys of the writes that have failed.
+/// The keys of the calls that have failed.
 #[derive(Default)]
 struct DeferredKeys(BTreeSet<(String, DataType)>);
 
 impl DeferredKeys {
     fn is_overtaken_by(&self, call: &ApiCall) -> bool {
-        !self.0.is_empty() && written_keys(call).any(|key| self.0.contains(&key))
+        !self.0.is_empty() && keys_of(call).iter().any(|key| self.0.contains(key))
     }
 }
 
@@ -38,8 +38,12 @@ fn operations_of(call: &ApiCall) -> &[(String, DataType, Operation)] {
     if let CallKind::Write { operations, .. } = &call.kind { operations } else { &[] }
 }
 
-fn written_keys(call: &ApiCall) -> impl Iterator<Item = (String, DataType)> {
-    operations_of(call).iter().map(|(name, data_type, _)| (name.clone(), *data_type))
+fn keys_of(call: &ApiCall) -> Vec<(String, DataType)> {
+    match &call.kind {
+        CallKind::Read { name, data_type, .. } => vec![(name.clone(), *data_type)],
+        CallKind::ReadMany(keys) => keys.clone(),
+        _ => operations_of(call).iter().map(|(name, data_type, _)| (name.clone(), *data_type)).collect(),
+    }
 }
 
 fn first_name(call: &Result<ApiCall, RequestError>) -> &str {
@@ -55,7 +59,8 @@ impl Replica {
         turn: &mut Turn<'_>,
     ) -> (ApiResponse, Option<FrameId>) {
         let calls: Vec<_> = group.calls.iter().map(|request| group.kind.parse_call(request)).collect();
-        if group.kind == GroupKind::Writes {
+        let has_writes = group.kind != GroupKind::Reads;
+        if has_writes {
             self.make_room_for(&group.calls, turn);
             self.node.store.prefetch(&calls, first_name);
         }
@@ -77,7 +82,10 @@ impl Replica {
                     results.push(&response);
                 }
                 Err(error) => {
-                    deferred.0.extend(group.kind.parse_call(request).iter().flat_map(written_keys));
+                    let is_missing = matches!(error, RequestError::NoSuchKey | RequestError::KeyHasOtherType(_));
+                    if has_writes && !is_missing {
+                        deferred.0.extend(group.kind.parse_call(request).iter().flat_map(keys_of));
+                    }
                     results.push(&ApiResponse::error(&error));
                 }
             }
