@@ -40,7 +40,7 @@ test("unawaited calls keep their order through lost requests, lost responses and
   const random = generator(2);
   let lostGroups = 0;
   async function lossy(to, init) {
-    const isGroup = to.endsWith("/v1/group/writes");
+    const isGroup = /\/v1\/group\/(writes|mixed)$/.test(to);
     const fate = random(isGroup ? 4 : 16);
     if (fate === 0) throw new Error("the request was lost");
     const response = await fetch(to, init);

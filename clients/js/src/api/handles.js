@@ -84,7 +84,9 @@ class Handle {
 
   async ttls(/** @type {Options} */ options = {}) {
     checkOptions(options, READ_OPTIONS);
-    return this.#asOneRead(options, async (step) => {
+    // A later write must not change the key between two pages.
+    return this.#transport.inOrder([{ key: this.key, mode: READ }], options, async (queuedMs) => {
+      const step = asStep(options, queuedMs);
       const ttls = [];
       for (let /** @type {string | undefined} */ after = ""; after !== undefined;) {
         const { json } = await this._ask({ ttls: true, after }, step);
@@ -120,19 +122,9 @@ class Handle {
   _ask(/** @type {Query} */ parameters, /** @type {Options} */ options = {}) {
     checkOptions(options, "until" in parameters ? CALL_OPTIONS : READ_OPTIONS);
     const read = (/** @type {Options} */ step) => readWhole(this.#transport, this.#path, parameters, step);
-    return "until" in parameters ? read(options) : this.#asOneRead(options, read);
-  }
-
-  /**
-   * Keeps later writes from changing the key between the pages of a read.
-   * @template T
-   * @param {Options} options
-   * @param {(options: Options) => Promise<T>} read
-   */
-  #asOneRead(options, read) {
-    if (options[QUEUED_MS] !== undefined) return read(options);
-    const claims = [{ key: this.key, mode: READ }];
-    return this.#transport.inOrder(claims, options, (queuedMs) => read(asStep(options, queuedMs)));
+    if ("until" in parameters || options[QUEUED_MS] !== undefined) return read(options);
+    // If the value needs pages, the first request fails, and the later writes wait for all of them.
+    return this.#transport.asOneCall([{ key: this.key, mode: READ }], options, read);
   }
 
   /**

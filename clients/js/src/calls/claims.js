@@ -15,8 +15,9 @@ export const COUNT = "count";
 /** The mode of a bounded counter's decrement, which may have to wait for a counter lease. */
 export const TAKE = "take";
 
-/** The key of an internal method of the client; see `inOrder`. */
+/** The keys of internal methods of the client; see `inOrder` and `asOneCall`. */
 export const IN_ORDER = Symbol.for("dayfly.inOrder");
+export const AS_ONE_CALL = Symbol.for("dayfly.asOneCall");
 
 /**
  * Runs a task of several calls as one call on the claimed keys. Each of them needs the option
@@ -30,6 +31,20 @@ export const IN_ORDER = Symbol.for("dayfly.inOrder");
  */
 export function inOrder(db, claims, options, task) {
   return Reflect.get(db, IN_ORDER)(claims, options, task);
+}
+
+/**
+ * Like `inOrder`, for a task that takes effect with its first request. That request may share a
+ * group with earlier and later calls, so the task starts at once. It must use the options it is given.
+ * @template T
+ * @param {object} db
+ * @param {Claim[]} claims
+ * @param {import("./policy.js").Options} options
+ * @param {(options: import("./policy.js").Options) => Promise<T>} task
+ * @returns {Promise<T>}
+ */
+export function asOneCall(db, claims, options, task) {
+  return Reflect.get(db, AS_ONE_CALL)(claims, options, task);
 }
 
 /**

@@ -32,6 +32,7 @@ import { Session } from "./session.js";
  * @property {boolean} [mayGroup] Whether its next attempt may share a request with other calls.
  * @property {import("../wire/connections.js").Lane} [lane]
  * @property {import("./order.js").Ticket} [ticket] Its place in the queues of its keys.
+ * @property {boolean} [isQueued] Whether it was behind another call when it was made.
  * @property {boolean} [inDoubt] Whether some attempt at this write may have been applied.
  * @property {boolean} [isSessionAhead]
  * @property {{token: string, opaque: string}} [attached] The session's part of `headers`.

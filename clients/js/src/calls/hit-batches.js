@@ -6,7 +6,7 @@ import { timing } from "../base/time.js";
 import { isRejection } from "../wire/exchanges.js";
 import { Pacer } from "../wire/pacer.js";
 import { asStep } from "./claims.js";
-import { forRead, QUEUED_MS } from "./policy.js";
+import { forRead, QUEUED_MS, TICKET } from "./policy.js";
 
 /**
  * @typedef {import("./policy.js").Options} Options
@@ -95,7 +95,7 @@ export class HitBatches {
    * @param {Options} options Those of a best-effort write that has not waited for its turn.
    */
   add({ key, path }, hit, options) {
-    if (options.signal || options.onRetry || options[QUEUED_MS] !== 0) return undefined;
+    if (options.signal || options.onRetry || options[QUEUED_MS] !== 0 || options[TICKET]) return undefined;
     if (!this.#open) this.#pacer.schedule();
     const batch = (this.#open ??= new Batch(path, options));
     if (batch.options.deadlineMs !== options.deadlineMs) return undefined;

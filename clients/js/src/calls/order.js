@@ -3,6 +3,7 @@
 import { DayflyError } from "../base/error.js";
 import { isEdgeRuntime } from "../base/platform.js";
 import { Deadline } from "../base/time.js";
+import { READ } from "./claims.js";
 
 /** @typedef {import("./claims.js").Claim} Claim */
 
@@ -12,7 +13,10 @@ import { Deadline } from "../base/time.js";
  */
 const DELETIONS_PER_MAP = 1000;
 
-/** Consecutive calls on one key that need not wait for each other. Only a key's first phase runs. */
+/**
+ * Consecutive calls on one key that need not wait for each other. A key's first phase runs, and later
+ * ones may follow in its group.
+ */
 class Phase {
   /** @type {Phase | undefined} */
   next;
@@ -24,12 +28,35 @@ class Phase {
   group;
   /** The number of its unfinished calls in that group. */
   grouped = 0;
+  /** Whether calls keep arriving while earlier ones wait. */
+  isBusy = false;
 
-  constructor(/** @type {Claim} */ { key, mode }, /** @type {Phase | undefined} */ previous) {
+  /**
+   * @param {Claim} claim
+   * @param {Phase | undefined} previous
+   * @param {number} run Identifies the synchronous run of code that has made its first call.
+   */
+  constructor({ key, mode }, previous, run) {
     this.key = key;
     this.mode = mode;
     this.previous = previous;
+    this.run = run;
+    this.isBusy = previous !== undefined && (previous.isBusy || previous.run !== run);
     if (previous) previous.next = this;
+  }
+
+  /** A call that joined a phase behind its group could start before that has finished. */
+  accepts(/** @type {Claim} */ { mode }) {
+    return mode !== undefined && mode === this.mode && !(this.previous && this.group);
+  }
+
+  /**
+   * Returns the group that its calls may follow in. If the response to a group is lost, a read's
+   * retry also sees the later writes. These therefore follow a read only to prevent a backlog.
+   */
+  get groupAhead() {
+    const overtakesRead = this.previous?.mode === READ && this.mode !== READ;
+    return overtakesRead && !this.isBusy ? undefined : this.previous?.commonGroup;
   }
 
   /** Returns the group that holds all of its calls, if there is one. */
@@ -44,6 +71,8 @@ export class Order {
   #last = new Map();
   #deletions = 0;
   #isEdge = isEdgeRuntime();
+  #run = 0;
+  #isInRun = false;
   /** The number of calls that are behind another. */
   #blocked = 0;
   /** @type {(() => void)[]} */
@@ -55,18 +84,25 @@ export class Order {
 
   /** Queues a call. Each key may occur only once. The caller must pass the result to `leave`. */
   enter(/** @type {Claim[]} */ claims) {
-    // In an edge runtime, a request may end without finishing its calls, and cannot wake another
-    // request. Only calls with no `await` between them are known to belong to one request.
-    if (this.#isEdge && this.#last.size === 0) Promise.resolve().then(() => this.#last.clear());
+    if (!this.#isInRun) Promise.resolve().then(this.#endRun);
+    this.#isInRun = true;
     const ticket = new Ticket(claims.map((claim) => this.#phaseFor(claim)));
     if (ticket.isBlocked) this.#blocked++;
     return ticket;
   }
 
+  #endRun = () => {
+    this.#isInRun = false;
+    this.#run++;
+    // In an edge runtime, a request may end without finishing its calls, and cannot wake another
+    // request. Only calls with no `await` between them are known to belong to one request.
+    if (this.#isEdge) this.#last.clear();
+  };
+
   #phaseFor(/** @type {Claim} */ claim) {
     const last = this.#last.get(claim.key);
-    if (last && claim.mode !== undefined && claim.mode === last.mode) return last;
-    const phase = new Phase(claim, last);
+    if (last?.accepts(claim)) return last;
+    const phase = new Phase(claim, last, this.#run);
     this.#last.set(claim.key, phase);
     return phase;
   }
@@ -75,7 +111,7 @@ export class Order {
   leave(/** @type {Ticket} */ ticket) {
     if (ticket.hasLeft) return;
     if (ticket.isBlocked) this.#noteUnblocked();
-    ticket.hasLeft = true;
+    ticket.end();
     for (const phase of ticket.phases) {
       if (ticket.group && ticket.group === phase.group) phase.grouped--;
       if (--phase.size === 0) this.#remove(phase);
@@ -120,6 +156,7 @@ export class Order {
 /** A call's place in the queues of its keys. */
 export class Ticket {
   hasLeft = false;
+  #isLent = false;
   /** @type {object | undefined} The latest group that the call has joined. */
   group;
   /** The number of keys on which the call is behind another. */
@@ -135,6 +172,18 @@ export class Ticket {
       this.#blockers++;
       (phase.waiting ??= []).push(this);
     }
+  }
+
+  /** Returns itself for the first request of a call. Its further requests have no place of their own. */
+  lend() {
+    if (this.#isLent) return undefined;
+    this.#isLent = true;
+    return this;
+  }
+
+  end() {
+    this.hasLeft = true;
+    this.#waiter?.wake();
   }
 
   get isBlocked() {
@@ -170,6 +219,7 @@ export class Ticket {
 
   /** Notes that the call has joined a group, and invites the calls behind it. */
   join(/** @type {object} */ group) {
+    if (this.hasLeft) return;
     this.group = group;
     for (const phase of this.phases) {
       phase.grouped = phase.group === group ? phase.grouped + 1 : 1;
@@ -190,7 +240,7 @@ export class Ticket {
 
   #follows(/** @type {((group: object) => boolean) | undefined} */ follow) {
     if (!follow) return false;
-    const [group, ...others] = this.phases.flatMap(({ previous }) => (previous ? [previous.commonGroup] : []));
+    const [group, ...others] = this.phases.flatMap((phase) => (phase.previous ? [phase.groupAhead] : []));
     return group !== undefined && others.every((other) => other === group) && follow(group);
   }
 }

@@ -23,6 +23,8 @@ export const STORE_PERCENT = Symbol.for("dayfly.storePercent");
  * `inOrder`. Its value is the time that the queue has already taken of the deadline.
  */
 export const QUEUED_MS = Symbol.for("dayfly.queuedMs");
+/** The key of an internal option, with which the first request of `asOneCall` takes its place. */
+export const TICKET = Symbol.for("dayfly.ticket");
 
 /** The key of an internal property of the client, which says whether a call may outlast a page. */
 export const KEEPS_RUNNING = Symbol.for("dayfly.keepsRunning");
@@ -35,6 +37,7 @@ export const KEEPS_RUNNING = Symbol.for("dayfly.keepsRunning");
  *   [OUTAGE]?: string,
  *   [STORE_PERCENT]?: number,
  *   [QUEUED_MS]?: number,
+ *   [TICKET]?: import("./order.js").Ticket,
  * }} Options The options of any call, including the internal ones.
  */
 

@@ -94,7 +94,7 @@ export class Retries {
       const authorizing = followed ? undefined : this.#authorize();
       if (authorizing) await authorizing;
       const attempt = followed?.attempt ?? this.#prepare();
-      const result = followed?.result ?? this.#checkFreshness(await this.#send(attempt));
+      const result = this.#checkFreshness(followed?.result ?? (await this.#send(attempt)));
       this.#call.inDoubt ||= this.#call.write && (!result.error || result.inDoubt);
       if (!result.error) return this.#succeed(attempt, result);
       this.#noteFailure(attempt, result);
@@ -116,12 +116,12 @@ export class Retries {
   }
 
   /**
-   * Waits for the earlier calls on the same keys. A write may instead be sent in their group.
+   * Waits for the earlier calls on the same keys, or sends the call in their group.
    * @returns {Promise<{attempt: Attempt, result: Result} | undefined>}
    */
   async #waitInQueue() {
     const [call, cluster] = [this.#call, this.#cluster];
-    const mayFollow = call.write && cluster.exchanges.mayGroup(call);
+    const mayFollow = cluster.exchanges.mayGroup(call);
     const authorizing = mayFollow ? this.#authorize() : undefined;
     if (authorizing) await authorizing;
     while (call.ticket?.isBlocked) {

@@ -3,12 +3,13 @@ import { parse, stringify } from "../base/json.js";
 import { timing } from "../base/time.js";
 import { createFeeds } from "../watches/feeds.js";
 import { LOCAL } from "../wire/local.js";
-import { TAKE } from "./claims.js";
+import { asStep, TAKE } from "./claims.js";
 import { Cluster } from "./cluster.js";
 import { checkFresh, FRESH_HEADER, freshHeader } from "./fresh.js";
 import { HitBatches } from "./hit-batches.js";
 import { isSequenced, KeySource, markRetry } from "./keys.js";
-import { ACCEPT_INCOMPLETE, OUTAGE, QUEUED_MS, STORE_PERCENT, URGENT } from "./policy.js";
+import { passInOutage } from "./passing.js";
+import { ACCEPT_INCOMPLETE, OUTAGE, QUEUED_MS, STORE_PERCENT, TICKET, URGENT } from "./policy.js";
 import { Retries } from "./retries.js";
 
 /**
@@ -140,6 +141,23 @@ export class Transport {
     }
   }
 
+  /**
+   * See `asOneCall` in claims.js.
+   * @template T
+   * @param {Claim[]} claims
+   * @param {Options} options
+   * @param {(options: Options) => Promise<T>} task
+   */
+  async asOneCall(claims, options, task) {
+    const { order } = this.#cluster;
+    const ticket = order.enter(claims);
+    try {
+      return await task(ticket.isBlocked ? { ...options, [QUEUED_MS]: 0, [TICKET]: ticket } : asStep(options));
+    } finally {
+      order.leave(ticket);
+    }
+  }
+
   /** Returns how long the wait took. */
   async #waitInQueue(/** @type {import("./order.js").Ticket} */ ticket, /** @type {Options} */ options) {
     const began = timing.now();
@@ -155,7 +173,8 @@ export class Transport {
     if (request.write) this.#checkWriteOptions(options);
     this.#throwUnreportedLoss(request, options);
     const { order } = this.#cluster;
-    const ticket = request.claims && options[QUEUED_MS] === undefined ? order.enter(request.claims) : undefined;
+    const entered = request.claims && options[QUEUED_MS] === undefined ? order.enter(request.claims) : undefined;
+    const ticket = entered ?? options[TICKET]?.lend();
     /** @type {Call | undefined} */
     let call;
     try {
@@ -172,7 +191,9 @@ export class Transport {
       call = this.#toCall(request, body, options, ticket);
       if (request.write) addWriteHeaders(call.headers, options, own?.key);
       if (fresh) call.headers.set(FRESH_HEADER, fresh);
-      const response = await new Retries(this.#cluster, call, options).run();
+      const mayPass = call.isQueued && !call.write && fresh !== "true";
+      const sending = new Retries(this.#cluster, call, options).run();
+      const response = await (mayPass ? passInOutage(this.#cluster, call, sending) : sending);
       if (!call.headers.has("dayfly-retry")) own?.release();
       call = undefined;
       if (request.readRest && response.json?.next) await request.readRest(response.json);
@@ -180,7 +201,7 @@ export class Transport {
     } catch (cause) {
       throw call ? toCallError(cause, call) : cause;
     } finally {
-      if (ticket) order.leave(ticket);
+      if (entered) order.leave(entered);
       if (request.write) for (const observe of this.writeObservers) observe(request.path, body ?? "");
     }
   }
@@ -223,6 +244,7 @@ export class Transport {
       mayGroup: !stream && !until && !poll && !request.headers && !request.isAlone,
       lane: laneOf(request, options),
       ticket,
+      isQueued: ticket?.isBlocked ?? false,
       inDoubt: false,
       isSessionAhead: false,
       attached: undefined,

@@ -48,20 +48,17 @@ export function rateLimitStore(db, options = {}) {
     },
     async get(id) {
       const window = windowOf(id);
-      const slots = await window.inOrder(READ, read, (step) => window.read(step));
+      const slots = await window.asOneCall(READ, read, (step) => window.read(step));
       return slots.length > 0 ? toHits(slots) : undefined;
     },
     async increment(id) {
       const window = windowOf(id);
-      return toHits((await window.inOrder(COUNT, write, (step) => window.add(1, step))).slots);
+      return toHits((await window.asOneCall(COUNT, write, (step) => window.add(1, step))).slots);
     },
     async decrement(id) {
       const window = windowOf(id);
-      // It must see the earlier hits, but need not wait for other refunds.
-      await window.inOrder("refund", read, async (step, queuedMs) => {
-        const [slot] = await window.read(step);
-        if (slot) await window.refund(1, slot.endsAt, asStep(write, queuedMs));
-      });
+      // It must follow the earlier hits, but need not wait for other refunds.
+      await window.asOneCall("refund", write, (step) => window.refund(1, (stored) => stored.refundCurrent(step)));
     },
     async resetKey(id) {
       await windowOf(id).delete(write);

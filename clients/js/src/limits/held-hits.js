@@ -1,7 +1,7 @@
 // Keeps limits working at a replica that rejects writes with `busy`, late in a long broker outage.
 // The Python client does the same, in `_held_hits.py`.
 
-import { asStep, inOrder } from "../calls/claims.js";
+import { asOneCall, asStep, inOrder } from "../calls/claims.js";
 import { forRead } from "../calls/policy.js";
 
 /**
@@ -17,13 +17,16 @@ const KEYS_MAX = 100_000;
 /** @type {WeakMap<object, Map<string, Held>>} */
 const heldByClient = new WeakMap();
 
-/** A window that counts rejected hits in this process, and sends them with the key's next hit. */
+/**
+ * A window that counts rejected hits in this process, and sends them with the key's next hit.
+ * @template {Window} [W=Window]
+ */
 export class HoldingWindow {
   #db;
   #all;
   #window;
 
-  constructor(/** @type {object} */ db, /** @type {Window} */ window) {
+  constructor(/** @type {object} */ db, /** @type {W} */ window) {
     if (!heldByClient.has(db)) heldByClient.set(db, new Map());
     this.#all = /** @type {Map<any, Held>} */ (heldByClient.get(db));
     this.#db = db;
@@ -45,6 +48,17 @@ export class HoldingWindow {
   inOrder(mode, options, task) {
     const claims = [{ key: this.key, mode }];
     return inOrder(this.#db, claims, options, (queuedMs) => task(asStep(options, queuedMs), queuedMs));
+  }
+
+  /**
+   * Like `inOrder`, for a task that takes effect with its first request.
+   * @template T
+   * @param {string} mode
+   * @param {import("../calls/policy.js").Options} options
+   * @param {(options: import("../calls/policy.js").Options) => Promise<T>} task
+   */
+  asOneCall(mode, options, task) {
+    return asOneCall(this.#db, [{ key: this.key, mode }], options, task);
   }
 
   async read(/** @type {import("../../index.js").CallOptions} */ options) {
@@ -70,10 +84,11 @@ export class HoldingWindow {
     return { slots: this.#withHeld(slots), endsAt };
   }
 
-  async refund(/** @type {number} */ cost, /** @type {number} */ endsAt, /** @type {WriteOptions} */ options) {
+  /** Takes back hits that are held, or else has `send` do so. */
+  async refund(/** @type {number} */ cost, /** @type {(window: W) => Promise<void>} */ send) {
     const held = this.#held();
     if (held && held.count - held.sending >= cost) held.count -= cost;
-    else await this.#window.refund(cost, endsAt, options).catch(ignoreBusy);
+    else await send(this.#window).catch(ignoreBusy);
   }
 
   delete(/** @type {WriteOptions} */ options) {

@@ -62,28 +62,28 @@ export class Limiter {
   async hit(/** @type {string} */ id, /** @type {HitOptions | undefined} */ options) {
     const { cost, read, write } = this.#prepare(options);
     const window = this.#window(id);
-    return await window.inOrder(COUNT, write, (step, queuedMs) =>
-      this.#hit(window, cost, asStep(read, queuedMs), step),
-    );
+    if (!this.#mustReadFirst(window.key, cost, read)) {
+      return await window.asOneCall(COUNT, write, (step) => this.#count(window, cost, step));
+    }
+    return await window.inOrder(COUNT, write, async (step, queuedMs) => {
+      const before = await window.read(asStep(read, queuedMs));
+      if (total(before) + cost <= this.#limit) return this.#count(window, cost, step);
+      return this.#noteIfFull(window.key, this.#decide(before, cost));
+    });
   }
 
   /**
    * @param {HoldingWindow} window
    * @param {number} cost
-   * @param {ReadOptions} read
    * @param {import("../../index.js").WriteOptions} write
    */
-  async #hit(window, cost, read, write) {
+  async #count(window, cost, write) {
     const { key } = window;
-    if (this.#mustReadFirst(key, cost, read)) {
-      const before = await window.read(read);
-      if (total(before) + cost > this.#limit) return this.#noteIfFull(key, this.#decide(before, cost));
-    }
     const { slots, endsAt } = await window.add(cost, write);
     if (total(slots) <= this.#limit) return this.#noteIfFull(key, this.#decide(slots, 0));
     // Other hits have used up the limit.
     this.#noteIfFull(key, this.#decide(slots, cost));
-    await window.refund(cost, endsAt, write);
+    await window.refund(cost, (stored) => stored.refund(cost, endsAt, write));
     for (const slot of slots) if (slot.endsAt === endsAt) slot.count -= cost;
     return this.#decide(slots, cost);
   }
@@ -107,7 +107,7 @@ export class Limiter {
   async peek(/** @type {string} */ id, /** @type {HitOptions | undefined} */ options) {
     const { cost, read } = this.#prepare(options);
     const window = this.#window(id);
-    return this.#decide(await window.inOrder(READ, read, (step) => window.read(step)), cost);
+    return this.#decide(await window.asOneCall(READ, read, (step) => window.read(step)), cost);
   }
 
   /** Returns the cost of a hit, and the options of its requests. */

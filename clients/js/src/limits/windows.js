@@ -55,6 +55,18 @@ export class FixedWindow {
     await this.handle.decrement(cost, { ...options, expiresAt: endsAt, ttlIfNone: true }).catch(ignorePastDeadline);
   }
 
+  /** Takes back a hit of the current window, if it has any. */
+  async refundCurrent(/** @type {CallOptions} */ options) {
+    const { json } = await this.handle._send(
+      { expires_in: this.windowMs / 1000, decrement: 1, ttl_if_none: true },
+      options,
+    );
+    if (!(json.value < 0)) return;
+    await this.handle
+      .increment(1, { ...options, expiresAt: json.expires_at, ttlIfNone: true })
+      .catch(ignorePastDeadline);
+  }
+
   #isTooLong(/** @type {number} */ endsAt) {
     return endsAt > Date.now() + this.windowMs + SKEW_MS;
   }
@@ -89,21 +101,17 @@ export class SlidingWindow {
   /** @returns {Promise<Addition>} */
   async add(/** @type {number} */ cost, /** @type {CallOptions} */ options) {
     const endsAt = Math.ceil(Date.now() / this.#slotMs) * this.#slotMs + this.windowMs;
-    return { slots: this.#currentSlots(await this.#update(endsAt, { increment: cost }, options)), endsAt };
+    const fields = await this.handle.update(this.#slot(endsAt, { increment: cost }), { ...options, minimal: false });
+    return { slots: this.#currentSlots(fields), endsAt };
   }
 
   async refund(/** @type {number} */ cost, /** @type {number} */ endsAt, /** @type {CallOptions} */ options) {
-    await this.#update(endsAt, { decrement: cost }, options);
+    await this.handle.update(this.#slot(endsAt, { decrement: cost }), options);
   }
 
-  #update(
-    /** @type {number} */ endsAt,
-    /** @type {{increment: number} | {decrement: number}} */ change,
-    /** @type {CallOptions} */ options,
-  ) {
+  #slot(/** @type {number} */ endsAt, /** @type {{increment: number} | {decrement: number}} */ change) {
     const expiresIn = (this.windowMs + this.#slotMs) / 1000;
-    const slot = { [endsAt]: { type: /** @type {const} */ ("pncounter"), ...change, expiresIn, ttlIfNone: true } };
-    return this.handle.update(slot, { ...options, minimal: false });
+    return { [endsAt]: { type: /** @type {const} */ ("pncounter"), ...change, expiresIn, ttlIfNone: true } };
   }
 
   /** @returns {Slot[]} */

@@ -5,6 +5,7 @@ import { parse } from "../base/json.js";
 import { groupsByDefault, isEdgeRuntime } from "../base/platform.js";
 import { aborted, Deadline, timing } from "../base/time.js";
 import { freshnessError } from "../calls/fresh.js";
+import { groupPath } from "./group-format.js";
 import { Groups, isGroupable } from "./groups.js";
 import { Cancellation, sendHttp } from "./http.js";
 import { LOCAL } from "./local.js";
@@ -68,7 +69,7 @@ export class Exchanges {
   /** @returns {Promise<Result>} */
   send(/** @type {Dispatch} */ dispatch) {
     const { url, call } = dispatch;
-    const mayGroup = this.mayGroup(call) && this.#groups.isSupported(url);
+    const mayGroup = this.mayGroup(call) && this.#groups.isSupported(url, groupPath(!call.write, call.write));
     // Retries go alone, so that whatever has failed a group cannot fail them too.
     call.mayGroup = false;
     if (!mayGroup || this.#local?.closedError()) return this.#sendAlone(dispatch, dispatch.limitMs);
@@ -79,8 +80,8 @@ export class Exchanges {
   }
 
   /**
-   * Sends a write in the group of the earlier writes on its keys, or returns undefined if it must
-   * wait for them. The promise resolves to undefined if the write was not applied.
+   * Sends a call in the group of the earlier calls on its keys, or returns undefined if it must
+   * wait for them. The promise resolves to undefined if the call was not applied.
    * @param {object} group
    * @param {Dispatch} dispatch
    * @returns {Promise<Result | undefined> | undefined}
@@ -93,7 +94,7 @@ export class Exchanges {
   }
 
   mayGroup(/** @type {Call} */ call) {
-    return Boolean(call.mayGroup) && isGroupable(call) && this.isGrouping();
+    return Boolean(call.mayGroup) && isGroupable(call) && this.isGrouping(call.isQueued);
   }
 
   #finish(/** @type {Dispatch} */ dispatch, /** @type {Reply} */ reply) {
@@ -128,10 +129,11 @@ export class Exchanges {
     }
   }
 
-  isGrouping() {
+  /** Without groups, the calls that wait for others on a popular key would build a backlog. */
+  isGrouping(isQueued = false) {
     const { grouping } = this.#options;
     if (this.#local) return grouping ?? true;
-    return (grouping ?? groupsByDefault()) && !isEdgeRuntime();
+    return (grouping ?? (isQueued || groupsByDefault())) && !isEdgeRuntime();
   }
 
   async #exchange(/** @type {Dispatch} */ { url, call, seconds }, /** @type {Cancellation} */ cancellation) {

@@ -5,7 +5,7 @@ import { ownPreferences, sharedPreferences } from "./preferences.js";
 
 /**
  * @typedef {import("../calls/cluster.js").Call} Call
- * @typedef {{status: number, body?: unknown, context?: string}} CallResult
+ * @typedef {{status: number, body?: unknown, context?: string | null}} CallResult
  * @typedef {{results: CallResult[]}} GroupBody
  */
 
@@ -20,13 +20,20 @@ export function sharedHeaders(/** @type {Call} */ { headers }) {
   return text;
 }
 
+export function groupPath(/** @type {boolean} */ hasReads, /** @type {boolean | undefined} */ hasWrites) {
+  if (!hasWrites) return "/v1/group/reads";
+  return hasReads ? "/v1/group/mixed" : "/v1/group/writes";
+}
+
 /** @returns {import("./http.js").Request} */
 export function toRequest(/** @type {Call[]} */ calls, /** @type {number} */ seconds) {
-  const call = calls[calls.length - 1];
-  const headers = new Map(call.headers).set("content-type", "application/json");
+  const last = calls[calls.length - 1];
+  const call = calls.findLast(({ write }) => write) ?? last;
+  const headers = new Map([...call.headers, ...last.headers]).set("content-type", "application/json");
   headers.set("prefer", sharedPreferences(call, seconds));
   for (const name of CALL_HEADERS) headers.delete(name);
-  const path = call.write ? "/v1/group/writes" : "/v1/group/reads";
+  const hasReads = calls.some(({ write }) => !write);
+  const path = groupPath(hasReads, call.write);
   return { method: "POST", path, headers, body: `[${calls.map(encode).join()}]`, lane: call.lane };
 }
 
@@ -55,14 +62,15 @@ export function parseBody(/** @type {string} */ text, /** @type {(text: string) 
 }
 
 /**
+ * @param {Call} call
  * @param {CallResult} result
  * @param {import("./http.js").ReplyHeaders} headers
  * @returns {import("./http.js").Reply | undefined}
  */
-export function toReply({ status, body, context }, headers) {
+export function toReply(call, { status, body, context = null }, headers) {
   // The call was not applied. Alone, it can wait for what it lacks.
   if (status === 503) return undefined;
-  if (context === undefined) return { status, headers, json: body };
+  if (call.write) return { status, headers, json: body };
   const get = (/** @type {string} */ name) => (name === "dayfly-context" ? context : headers.get(name));
   return { status, headers: { get, has: (name) => get(name) !== null }, json: body };
 }

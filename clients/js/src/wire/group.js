@@ -4,11 +4,12 @@ import { aborted, timedOut, TIMER_MAX_MS, timing } from "../base/time.js";
 import { Cancellation } from "./http.js";
 
 /**
+ * @typedef {import("../calls/cluster.js").Call} Call
  * @typedef {import("./http.js").Reply} Reply
  *
  * @typedef {object} Dispatch One attempt at a call.
  * @property {string} url
- * @property {import("../calls/cluster.js").Call} call
+ * @property {Call} call
  * @property {number} began
  * @property {number} limitMs
  * @property {number} seconds How long the replica may delay its response.
@@ -59,6 +60,9 @@ class Member {
 export class Group {
   /** @type {Member[]} */
   members = [];
+  /** @type {Call | undefined} Its first write, whose confirmation it gets. */
+  write;
+  hasReads = false;
   /** The length of its paths and bodies. */
   length = 0;
   /** Takes effect once no member waits for the response. */
@@ -72,22 +76,35 @@ export class Group {
   constructor(first, headers) {
     this.first = first;
     this.headers = headers;
+    this.seconds = first.seconds;
   }
 
-  accepts(/** @type {Dispatch} */ { url, seconds, call }, /** @type {string} */ headers) {
-    const { first } = this;
+  /** Returns whether it takes a call that is not behind any of its members. */
+  accepts(/** @type {Dispatch} */ dispatch, /** @type {string} */ headers) {
+    const [first, { call }] = [this.first.call, dispatch];
+    return (
+      first.write === call.write &&
+      this.seconds === dispatch.seconds &&
+      first.acceptIncomplete === call.acceptIncomplete &&
+      // Writes may follow a queued read, and would delay the other reads.
+      (call.write || first.isQueued === call.isQueued) &&
+      this.#sharesHeaders(dispatch, headers)
+    );
+  }
+
+  acceptsFollower(/** @type {Dispatch} */ dispatch, /** @type {string} */ headers) {
+    const { write, isQueued } = this.first.call;
+    return Boolean(write || isQueued) && this.#sharesHeaders(dispatch, headers);
+  }
+
+  #sharesHeaders(/** @type {Dispatch} */ { url, call }, /** @type {string} */ headers) {
+    const { first, write } = this;
     return (
       this.headers === headers &&
       first.url === url &&
-      first.seconds === seconds &&
-      first.call.write === call.write &&
-      first.call.confirm === call.confirm &&
-      first.call.outage === call.outage &&
-      first.call.acceptIncomplete === call.acceptIncomplete &&
       // The session token of an urgent call may lack some writes.
       first.call.isUrgent === call.isUrgent &&
-      // An old cluster rejects only the writes with a key, and the others would overtake them.
-      first.call.headers.has("idempotency-key") === call.headers.has("idempotency-key")
+      (call.write ? !write || areConfirmedAlike(write, call) : first.call.write || first.call.outage === call.outage)
     );
   }
 
@@ -99,8 +116,11 @@ export class Group {
   add(/** @type {Dispatch} */ dispatch) {
     return new Promise((resolve, reject) => {
       const member = new Member(dispatch, resolve, reject);
-      const { signal } = dispatch;
+      const { call, seconds, signal } = dispatch;
       this.members.push(member);
+      this.seconds = Math.max(this.seconds, seconds);
+      if (call.write) this.write ??= call;
+      else this.hasReads = true;
       signal?.addEventListener("abort", (member.onAbort = () => this.#abort(member, signal)));
     });
   }
@@ -140,4 +160,10 @@ export class Group {
     this.cancellation.cancel();
     return true;
   }
+}
+
+function areConfirmedAlike(/** @type {Call} */ one, /** @type {Call} */ other) {
+  // In an outage, a replica rejects only the writes with a key, and the others would overtake them.
+  const hasKey = (/** @type {Call} */ { headers }) => headers.has("idempotency-key");
+  return one.confirm === other.confirm && one.outage === other.outage && hasKey(one) === hasKey(other);
 }

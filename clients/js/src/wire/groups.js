@@ -2,7 +2,7 @@
 
 import { DayflyError, isControlFlow } from "../base/error.js";
 import { timing } from "../base/time.js";
-import { parseBody, sharedHeaders, toReply, toRequest } from "./group-format.js";
+import { groupPath, parseBody, sharedHeaders, toReply, toRequest } from "./group-format.js";
 import { Group } from "./group.js";
 import { Pacer } from "./pacer.js";
 
@@ -31,7 +31,7 @@ export class Groups {
   #pacer;
   /** @type {Group[]} The groups that have not been sent, oldest first. */
   #open = [];
-  /** @type {Map<string, number>} Until when a URL gets no groups. */
+  /** @type {Map<string, number>} Until when a URL and a path get no groups. */
   #unsupported = new Map();
 
   /**
@@ -45,8 +45,8 @@ export class Groups {
     this.#pacer = new Pacer(() => this.#sendOpen(), isLocal);
   }
 
-  isSupported(/** @type {string} */ url) {
-    return this.#unsupported.size === 0 || timing.now() >= (this.#unsupported.get(url) ?? 0);
+  isSupported(/** @type {string} */ url, /** @type {string} */ path) {
+    return this.#unsupported.size === 0 || timing.now() >= (this.#unsupported.get(url + path) ?? 0);
   }
 
   /** Puts a call into a group. For the result, see `Group.add`. */
@@ -54,19 +54,21 @@ export class Groups {
     return this.#join(this.#groupFor(dispatch), dispatch);
   }
 
-  /** Puts a write behind the earlier ones on its keys, or returns undefined if that is not safe. */
+  /** Puts a call behind the earlier ones on its keys, or returns undefined if that is not safe. */
   follow(/** @type {object} */ earlier, /** @type {Dispatch} */ dispatch) {
     const group = this.#open.find((open) => open === earlier);
-    if (!group?.accepts(dispatch, sharedHeaders(dispatch.call))) return undefined;
-    return this.#join(group, dispatch);
+    const { url, call } = dispatch;
+    if (!group?.acceptsFollower(dispatch, sharedHeaders(call))) return undefined;
+    const path = groupPath(group.hasReads || !call.write, call.write || group.write !== undefined);
+    return this.isSupported(url, path) ? this.#join(group, dispatch) : undefined;
   }
 
   #join(/** @type {Group} */ group, /** @type {Dispatch} */ dispatch) {
     const { call } = dispatch;
     const reply = group.add(dispatch);
     group.length += lengthOf(call);
-    if (this.#pacer.isFull(group.members.length, group.length)) this.#close(group);
-    else if (call.write) call.ticket?.join(group);
+    if (this.#pacer.isFull(group.members.length, group.length, call.isQueued)) this.#close(group);
+    else call.ticket?.join(group);
     return reply;
   }
 
@@ -117,14 +119,15 @@ export class Groups {
 
   /** @returns {Promise<(Reply | undefined)[]>} */
   async #exchange(/** @type {Group} */ group, /** @type {Call[]} */ calls) {
-    const { url, seconds } = group.first;
-    const reply = await this.#send(url, toRequest(calls, seconds), group.cancellation);
+    const [{ url }, request] = [group.first, toRequest(calls, group.seconds)];
+    const reply = await this.#send(url, request, group.cancellation);
     const { status, headers, text = "" } = reply;
     if (status >= 500 || status === 429 || status === 408) return calls.map(() => reply);
     const body = status === 200 ? parseBody(text, this.#parse) : undefined;
-    if (body?.results.length === calls.length) return body.results.map((result) => toReply(result, headers));
+    if (body?.results.length === calls.length)
+      return calls.map((call, index) => toReply(call, body.results[index], headers));
     if (status !== 401 && !text.includes('"confirm_forbidden"'))
-      this.#unsupported.set(url, timing.now() + UNSUPPORTED_MS);
+      this.#unsupported.set(url + request.path, timing.now() + UNSUPPORTED_MS);
     // Nothing was applied, and each call gets its own error if the cause was not the route.
     if (status >= 300 || status === 0) return [];
     throw new DayflyError("bad_answer", `unexpected response to a group of calls: ${status} ${text.slice(0, 200)}`);

@@ -28,9 +28,13 @@ export class Pacer {
     else Promise.resolve().then(this.#sendOpen);
   }
 
-  /** Returns whether a request with this many calls, of this length, must be sent now. */
-  isFull(/** @type {number} */ calls, /** @type {number} */ length) {
-    return calls >= (this.#inFlight === 0 && !this.#isLocal ? FIRST_CALLS_MAX : CALLS_MAX) || length > LENGTH_MAX;
+  /**
+   * Returns whether a request with this many calls, of this length, must be sent now. If the last
+   * call `isQueued`, the ones behind it would have to wait for the response.
+   */
+  isFull(/** @type {number} */ calls, /** @type {number} */ length, isQueued = false) {
+    const isEager = this.#inFlight === 0 && !this.#isLocal && !isQueued;
+    return calls >= (isEager ? FIRST_CALLS_MAX : CALLS_MAX) || length > LENGTH_MAX;
   }
 
   /**

@@ -1,0 +1,145 @@
+// Calls that keep arriving on one key share their round trips.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { Dayfly } from "dayfly";
+import { rateLimitStore } from "dayfly/express";
+import { link } from "./link.js";
+import { LONG_TIMEOUTS } from "./partition.js";
+import { generator } from "./programs.js";
+import { clusterName, dayfly, setting, up } from "./servers.js";
+
+const [ROUNDS, VISITS_PER_ROUND] = [8, 20];
+const realFetch = fetch;
+
+/** A network that delivers the requests of a round together. */
+class Rounds {
+  #held = [];
+
+  fetch = (to, init) => new Promise((resolve) => this.#held.push({ to, init, resolve }));
+
+  async finishOne() {
+    await nextTurn();
+    const requests = this.#held.splice(0);
+    const responses = await Promise.all(requests.map(({ to, init }) => buffered(to, init)));
+    requests.forEach(({ resolve }, index) => resolve(responses[index]));
+    await nextTurn();
+  }
+}
+
+async function buffered(to, init) {
+  const response = await realFetch(to, init);
+  const [{ status, ok, headers }, text] = [response, await response.text()];
+  return { status, ok, headers, text: async () => text };
+}
+
+/** Makes each visit in its own turn. Returns their results, and the most rounds that one has taken. */
+async function traffic(network, visit) {
+  const results = [];
+  let [round, unfinished, longest] = [0, 0, 0];
+  for (; round < ROUNDS || unfinished > 0; round++) {
+    for (let count = 0; round < ROUNDS && count < VISITS_PER_ROUND; count++) {
+      const began = round;
+      unfinished++;
+      results.push(
+        visit(results.length).finally(() => (unfinished--, (longest = Math.max(longest, round - began + 1)))),
+      );
+      await nextTurn();
+    }
+    await network.finishOne();
+  }
+  return { results: await Promise.all(results), longest };
+}
+
+test("a call on a popular key takes at most two round trips", async (t) => {
+  const { url } = await up(t, "--replicas", "1");
+  const connect = (network) => new Dayfly(url, { ...LONG_TIMEOUTS, fetch: network.fetch });
+
+  async function checkCounter(db, network, key) {
+    const likes = db.gcounter(key);
+    const { results, longest } = await traffic(network, (n) => (n % 2 ? likes.increment() : likes.get()));
+    assert.equal(longest, 2);
+    results.forEach((value, n) => assert.equal(value, Math.ceil(n / 2)));
+  }
+
+  await t.test("if reads and increments alternate", async () => {
+    const network = new Rounds();
+    await checkCounter(connect(network), network, "likes");
+  });
+
+  await t.test("under a framework's fetch", async (t) => {
+    const network = new Rounds();
+    t.mock.method(globalThis, "fetch", network.fetch);
+    await checkCounter(new Dayfly(url, LONG_TIMEOUTS), network, "framework");
+  });
+
+  await t.test("in a random mix, whose reads return what they would alone", async () => {
+    const [network, random] = [new Rounds(), generator(1)];
+    const db = connect(network);
+    const register = db.lwwregister("mix");
+    let latest = null;
+    const expect = (value) => (found) => assert.equal(found, value);
+    const calls = [
+      (n) => register.set((latest = n)),
+      (n) => db.batch([{ type: "lwwregister", key: "mix", set: (latest = n) }]),
+      () => ((latest = null), register.delete()),
+      () => register.get().then(expect(latest)),
+      () =>
+        db
+          .read([register])
+          .then(({ values }) => values[0] ?? null)
+          .then(expect(latest)),
+    ];
+    assert.equal((await traffic(network, (n) => calls[random(calls.length)](n))).longest, 2);
+  });
+
+  await t.test("if each hit of a rate limit is refunded", async () => {
+    const network = new Rounds();
+    const store = rateLimitStore(connect(network), { deadlineMs: LONG_TIMEOUTS.deadlineMs });
+    store.init({ windowMs: 3_600_000 });
+    const { results, longest } = await traffic(network, (n) => (n % 2 ? store.decrement("a") : store.increment("a")));
+    assert.equal(longest, 2);
+    assert.deepEqual(new Set(results.map((hits) => hits?.totalHits)), new Set([1, undefined]));
+  });
+});
+
+test("a missing key in a group with writes has observed nothing", async (t) => {
+  const db = new Dayfly((await up(t, "--replicas", "1")).url, LONG_TIMEOUTS);
+  const register = db.lwwregister("k");
+  const [, , inGroup] = await Promise.all([register.set(1), register.delete(), register.read()]);
+  assert.deepEqual(inGroup, await register.read());
+});
+
+for (const [name, respond] of Object.entries({
+  "whose groups lose their responses": (to, init) => realFetch(to, init).then(() => Promise.reject(new Error("lost"))),
+  "at a server without mixed groups": async () => new Response("", { status: 404 }),
+})) {
+  test(`on a popular key ${name}, each write counts once and each read has the earlier ones`, async (t) => {
+    const { url } = await up(t, "--replicas", "1");
+    let mixed = 0;
+    const send = (to, init) => (to.endsWith("/mixed") ? (mixed++, respond) : realFetch)(to, init);
+    const likes = new Dayfly(url, { ...LONG_TIMEOUTS, fetch: send }).gcounter("likes");
+    const calls = [];
+    for (let n = 0; n < 40; n++) {
+      calls.push(n % 2 ? likes.increment() : likes.get());
+      await undefined;
+    }
+    (await Promise.all(calls)).forEach((value, n) => assert.ok(value >= Math.ceil(n / 2), `call ${n} got ${value}`));
+    assert.deepEqual([await likes.get(), mixed > 0], [20, true]);
+  });
+}
+
+for (const fault of ["cut", "stall"]) {
+  test(`a read does not wait for a write that the broker's ${fault} holds up`, async (t) => {
+    const proxy = await link(t, setting("DAYFLY_TEST_BROKER"));
+    const { url } = await dayfly(t, ["node", "--cluster", clusterName(), "--broker", proxy.url]);
+    const register = new Dayfly(url, LONG_TIMEOUTS).lwwregister("k");
+    await register.set(1);
+    proxy[fault]();
+    const write = register.set(2).then(() => "written");
+    assert.ok([1, 2].includes(await Promise.race([write, register.get()])));
+    proxy.restore();
+    assert.deepEqual([await write, await register.get()], ["written", 2]);
+  });
+}
