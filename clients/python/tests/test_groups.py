@@ -61,7 +61,7 @@ def test_grouping_can_be_turned_off(urls):
     assert len(proxy.paths) == 10
 
 
-def test_a_proxy_without_the_route_gets_one_group(urls):
+def test_a_proxy_without_the_routes_gets_one_group_at_each(urls):
     async def reject(_request, _send):
         return httpx.Response(404, text="not found")
 
@@ -71,7 +71,7 @@ def test_a_proxy_without_the_route_gets_one_group(urls):
 
     proxy = Proxy(reject)
     run(urls[0], proxy, body)
-    assert sum("/group/" in path for path in proxy.paths) == 1
+    assert [path for path in proxy.paths if "/group/" in path] == ["/v1/group/writes", "/v1/group/reads"]
 
 
 def test_a_group_whose_response_is_lost_is_applied_once(urls):

@@ -18,7 +18,7 @@ from ._drivers import Acquire, Connect, Open, Plan, Receive, Resolve, Response
 from ._full_windows import FullWindows
 from ._groups import GroupedCall
 from ._held_hits import HeldHits
-from ._keys import KeySource
+from ._keys import KEY, KeySource
 from ._names import query_form
 from ._outage import OutageDetector
 from ._permits import Lane
@@ -86,6 +86,8 @@ class Request:
     # The keys on which its call keeps its order. None for a call's later requests, and for calls that
     # wait by design.
     claims: Claims | None = None
+    # Whether earlier calls are unfinished, so that it can be sent only in their group.
+    is_following: bool = False
     # Without a window, the request may wait for a connection as long as for its response.
     window: Window | None = None
 
@@ -154,8 +156,8 @@ class Cluster:
     awaits_slow_broker: bool = field(default=True, init=False)
     # The index of the URL that new calls try first.
     preferred: int = field(default=0, init=False)
-    # Until when the URL at an index gets no groups, because it lacks the route.
-    ungrouped_until: dict[int, float] = field(default_factory=dict, init=False, repr=False)
+    # Until when the URL at an index gets no groups at a path, because it lacks the route.
+    ungrouped_until: dict[tuple[int, str], float] = field(default_factory=dict, init=False, repr=False)
     keys: KeySource = field(default_factory=KeySource, init=False, repr=False)
     held_hits: HeldHits = field(default_factory=HeldHits, init=False, repr=False)
     full_windows: FullWindows = field(default_factory=FullWindows, init=False, repr=False)
@@ -201,6 +203,8 @@ class Cluster:
         began = time.monotonic()
         headers = yield from self._headers(request.headers | headers)
         outcome = yield from self._send_grouped(index, request, headers, limit)
+        if outcome is None and request.is_following:
+            return Failure("earlier calls on the same key had not ended", was_queued=True)
         if outcome is None:
             target = query_form(request.path) or request.path
             outcome = yield from self._send(request.base or self.urls[index], target, request, headers, limit)
@@ -219,18 +223,19 @@ class Cluster:
         # Retries go alone, so that whatever has failed a group cannot fail them too.
         session, request.group_session = request.group_session, None
         target = _target(request.path, request)
-        is_supported = time.monotonic() >= self.ungrouped_until.get(index, -math.inf)
+        path = groups.group_path(request.is_following or not request.is_write, request.is_following or request.is_write)
+        is_supported = time.monotonic() >= self.ungrouped_until.get((index, path), -math.inf)
         if session is None or not is_supported or not groups.is_groupable(target, request.body):
             return None
         own, shared = groups.split_headers(headers)
-        key = (index, id(session), request.is_write, request.is_urgent, groups.without_session(shared))
-        send = partial(self._send_group, index, request)
+        route = (index, id(session), request.is_urgent, groups.fixed_headers(shared))
+        # In an outage, a replica rejects only the writes with a key, and the others would overtake them.
+        options = (shared.get("prefer"), KEY in own)
+        text, send = groups.encode(request.method, target, own, request.body), partial(self._send_group, index, request)
         was_in_doubt, request.in_doubt = request.in_doubt, request.is_write
         outcome: Success | Failure | None
         try:
-            outcome = yield GroupedCall(
-                key, groups.encode(request.method, target, own, request.body), shared, limit, send
-            )
+            outcome = yield GroupedCall(route, request.is_write, options, text, shared, limit, send)
         except TimeoutError:
             outcome = Failure(f"no response within {limit:.1f} s", in_doubt=True, is_timeout=True)
         if outcome is None or (isinstance(outcome, Failure) and not outcome.in_doubt):
@@ -241,25 +246,26 @@ class Cluster:
         self, index: int, member: Request, calls: Sequence[GroupedCall]
     ) -> Plan[list[Success | Failure | None]]:
         """`member` is the request of any of the calls."""
-        is_write = member.is_write
-        path, body = "/v1/group/" + ("writes" if is_write else "reads"), f"[{','.join(call.text for call in calls)}]"
+        is_write = any(call.is_write for call in calls)
+        path = groups.group_path(not all(call.is_write for call in calls), is_write)
+        body = f"[{','.join(call.text for call in calls)}]"
         request = Request("POST", path, body=body, is_write=is_write, is_urgent=member.is_urgent)
         limit = max(call.limit for call in calls)
         # The calls' own timeouts are running, so a group waits only briefly for a connection.
         now = time.monotonic()
         request.window = Window(now + min(call.limit for call in calls) / 2, now + limit)
-        whole = yield from self._send(self.urls[index], path, request, calls[-1].headers, limit)
+        whole = yield from self._send(self.urls[index], path, request, groups.headers_of(calls), limit)
         if isinstance(whole, Failure) and whole.was_queued:
             return [None] * len(calls)
         if isinstance(whole, Success) and len(results := whole.body.get("results", [])) == len(calls):
-            return [_outcome_in_group(result, whole.headers) for result in results]
+            return [_outcome_in_group(call, result, whole.headers) for call, result in zip(calls, results, strict=True)]
         failure = whole if isinstance(whole, Failure) else Failure("not the response to a group", 200, in_doubt=True)
         if (
             (failure.status or 500) < 500
             and failure.status not in (401, 408, 429)
             and failure.code != "confirm_forbidden"
         ):
-            self.ungrouped_until[index] = time.monotonic() + _UNGROUPED_SECONDS
+            self.ungrouped_until[index, path] = time.monotonic() + _UNGROUPED_SECONDS
         # After a rejection, each call gets its own error if the cause was not the route.
         return [replace(failure) if failure.is_transient else None for _ in calls]
 
@@ -371,11 +377,15 @@ def _target(path: str, request: Request) -> str:
     return f"{path}{'&' if '?' in path else '?'}{httpx.QueryParams(query)}" if query else path
 
 
-def _outcome_in_group(result: dict[str, Any], headers: Mapping[str, str]) -> Success | Failure | None:
+def _outcome_in_group(
+    call: GroupedCall, result: dict[str, Any], headers: Mapping[str, str]
+) -> Success | Failure | None:
     status, body = result["status"], result.get("body", {})
     error = body.get("error")
     if error is None or error["code"] == "no_such_key":
-        own = {**headers, "dayfly-context": result["context"]} if "context" in result else headers
+        # The response's session token belongs to the writes, and a read has its own.
+        own = {name: value for name, value in headers.items() if call.is_write or name != "dayfly-context"}
+        own |= {"dayfly-context": result["context"]} if "context" in result else {}
         return Success(own, {} if error else body)
     # With 503, the call was not applied. Alone, it can wait for what it lacks.
     if status == 503:

@@ -331,9 +331,10 @@ class Asyncio:
                             self.spawn(other)
                         case Gather():
                             result = await self._gather(effect)
-                        case Turn(session, claims, seconds):
-                            await await_turn(place.take(session, claims), seconds)
+                        case Turn(session, claims):
+                            result = await await_turn(place.take(session, claims), effect)
                         case GroupedCall():
+                            place.locate(effect)
                             result = await self._join_group(effect)
                         case Resolve(callback):
                             value = callback()

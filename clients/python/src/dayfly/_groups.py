@@ -2,8 +2,8 @@
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 from ._futures import settle
@@ -23,8 +23,11 @@ class GroupedCall:
     """An effect that offers a call for a group. It results in the call's outcome, or in None if the
     call must be sent alone."""
 
-    # Equal for the calls that may share a request.
-    key: Hashable
+    # Equal for the calls that have the same server, session and credentials.
+    route: Hashable
+    is_write: bool
+    # Equal for the reads, or the writes, that have the same options.
+    options: Hashable
     # The call as an element of the group's body.
     text: str
     # The headers for the group.
@@ -32,6 +35,13 @@ class GroupedCall:
     limit: float
     # Returns the plan that sends these calls, and results in their outcomes.
     send: Callable[[Sequence["GroupedCall"]], Any]
+    # If the call has had to wait, its position, and those of the unfinished calls directly before it.
+    ticket: Hashable = None
+    ahead: Sequence[Hashable] = ()
+
+
+def group_path(has_reads: bool, has_writes: bool) -> str:
+    return "/v1/group/" + ("reads" if not has_writes else "mixed" if has_reads else "writes")
 
 
 def is_groupable(target: str, body: str | None) -> bool:
@@ -50,8 +60,15 @@ def split_headers(headers: dict[str, str]) -> tuple[dict[str, str], dict[str, st
     return own, shared
 
 
-def without_session(headers: dict[str, str]) -> frozenset[tuple[str, str]]:
-    return frozenset(item for item in headers.items() if item[0] not in _SESSION_HEADERS)
+def fixed_headers(headers: dict[str, str]) -> frozenset[tuple[str, str]]:
+    """Returns the shared headers that all calls of a group must agree on."""
+    return frozenset(item for item in headers.items() if item[0] not in (*_SESSION_HEADERS, "prefer"))
+
+
+def headers_of(calls: Sequence[GroupedCall]) -> dict[str, str]:
+    """A group has the preferences of its writes, if it has any."""
+    leading = next((call for call in reversed(calls) if call.is_write), calls[-1])
+    return leading.headers | {name: value for name, value in calls[-1].headers.items() if name != "prefer"}
 
 
 def encode(method: str, target: str, headers: dict[str, str], body: str | None) -> str:
@@ -60,21 +77,49 @@ def encode(method: str, target: str, headers: dict[str, str], body: str | None) 
     return head if body is None else f'{head[:-1]},"body":{body}}}'
 
 
-def partition(calls: Iterable[GroupedCall]) -> Iterator[list[GroupedCall]]:
-    """Divides calls into groups."""
-    by_key: dict[Hashable, list[GroupedCall]] = {}
+@dataclass
+class _Group:
+    calls: list[GroupedCall] = field(default_factory=list)
+    length: int = 0
+    write: GroupedCall | None = None
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.calls) == CALLS_MAX or self.length > _GROUP_LENGTH_MAX
+
+    def add(self, call: GroupedCall) -> None:
+        self.calls.append(call)
+        self.length += len(call.text)
+        self.write = call if call.is_write else self.write
+
+    def accepts_follower(self, call: GroupedCall) -> bool:
+        is_confirmed_alike = not (call.is_write and self.write) or self.write.options == call.options
+        return not self.is_full and self.calls[0].route == call.route and is_confirmed_alike
+
+
+def partition(calls: Iterable[GroupedCall]) -> list[list[GroupedCall]]:
+    """Divides calls into groups. A call that cannot follow those ahead of it is alone."""
+    groups: list[_Group] = []
+    latest: dict[Hashable, _Group] = {}
+    by_ticket: dict[Hashable, _Group] = {}
     for call in calls:
-        by_key.setdefault(call.key, []).append(call)
-    for alike in by_key.values():
-        group: list[GroupedCall] = []
-        length = 0
-        for call in alike:
-            if len(group) == CALLS_MAX or length > _GROUP_LENGTH_MAX:
-                yield group
-                group, length = [], 0
-            group.append(call)
-            length += len(call.text)
-        yield group
+        # Writes may follow a read that has waited, and would delay the other reads.
+        kind = (call.route, call.is_write, call.options, call.ticket is None)
+        group = _group_ahead(call, by_ticket) if call.ahead else latest.get(kind)
+        if call.ahead and not group:
+            groups.append(_Group([call]))
+            continue
+        if not group or group.is_full:
+            groups.append(group := _Group())
+            latest[kind] = group
+        group.add(call)
+        by_ticket[call.ticket] = group
+    return [group.calls for group in groups]
+
+
+def _group_ahead(call: GroupedCall, by_ticket: dict[Hashable, _Group]) -> _Group | None:
+    group, *others = (by_ticket.get(ticket) for ticket in call.ahead)
+    return group if group and all(other is group for other in others) and group.accepts_follower(call) else None
 
 
 class GroupQueue:

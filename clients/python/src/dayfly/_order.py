@@ -1,31 +1,50 @@
 """Makes concurrent calls on one key take effect in the order in which they were made.
 
 A call is sent only after all earlier calls that do not commute with it have ended, including their
-retries. A group therefore never holds two such calls, and nothing depends on how a server orders it.
+retries. If calls keep arriving meanwhile, that would build a backlog. They then follow the earlier
+calls in their group, which the server applies in order.
 """
 
 import asyncio
+import math
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from functools import partial
+from itertools import islice, takewhile
+from operator import is_not
 
 from ._claims import EXCLUSIVE, READ, Access, Claims, KeyName
 from ._futures import settle, within
+from ._groups import CALLS_MAX, GroupedCall
+
+
+class EarlyEnd(Enum):
+    """Why a wait has ended although earlier calls have not."""
+
+    # The call may be sent in their group.
+    INVITED = auto()
+    PAUSED = auto()
 
 
 @dataclass
 class Turn:
     """An effect that waits for the earlier calls, and raises TimeoutError after `seconds`.
 
-    The plan keeps its turn until it ends, emits a value, or asks for one with other claims.
+    It results in None, or in an `EarlyEnd`. The plan keeps its turn until it ends, emits a value, or
+    asks for one with other claims.
     """
 
     # The calls of different sessions are independent.
     session: object
     claims: Claims
     seconds: float
+    # Whether the call takes effect with its next request, and that may join a group.
+    may_share: bool = False
+    # When the wait ends with `PAUSED`.
+    pause_seconds: float = math.inf
 
 
 @dataclass(eq=False)
@@ -33,6 +52,12 @@ class _Stage:
     """Consecutive calls on one key that commute."""
 
     access: Access
+    # The iteration of the event loop in which its first call was made.
+    iteration: int
+    # Whether calls keep arriving while earlier ones wait.
+    is_busy: bool
+    # Whether its calls have been invited. A further one could start before their group has finished.
+    is_closed: bool = False
     # An ordered set, so that commuting calls too are sent in order.
     tickets: "dict[Ticket, None]" = field(default_factory=dict)
 
@@ -45,7 +70,9 @@ class Ticket:
     stages: dict[KeyName, _Stage] = field(default_factory=dict)
     # The number of keys at which it is not in the first stage.
     blocked: int = 0
-    on_ready: Callable[[], None] | None = None
+    # Set while the call waits.
+    wake: Callable[[EarlyEnd | None], None] | None = None
+    may_share: bool = False
 
     @property
     def is_ready(self) -> bool:
@@ -59,10 +86,29 @@ class CallOrder:
         # The first stage of each key is running, and is never empty.
         self._stages: dict[KeyName, deque[_Stage]] = {}
         self._listings: dict[Ticket, None] = {}
+        self._iteration = 0
+        self._is_in_iteration = False
 
     @property
     def is_empty(self) -> bool:
         return not (self._stages or self._listings)
+
+    def note_iteration(self) -> None:
+        """Lets the calls of this iteration of the event loop be told from later ones."""
+        if not self._is_in_iteration:
+            self._is_in_iteration = True
+            asyncio.get_running_loop().call_soon(self._end_iteration)
+
+    def _end_iteration(self) -> None:
+        self._iteration, self._is_in_iteration = self._iteration + 1, False
+
+    def ahead_of(self, ticket: Ticket) -> list[Ticket]:
+        """Returns the unfinished calls directly before `ticket`."""
+        ahead: list[Ticket] = []
+        for name, own in ticket.stages.items():
+            earlier = [stage for stage in takewhile(partial(is_not, own), self._stages[name]) if stage.tickets]
+            ahead += earlier[-1].tickets if earlier else ()
+        return ahead
 
     def enter(self, claims: Claims) -> Ticket:
         ticket = Ticket(claims)
@@ -94,8 +140,10 @@ class CallOrder:
 
     def _append(self, ticket: Ticket, name: KeyName, access: Access) -> None:
         stages = self._stages[name]
-        if not stages or access is EXCLUSIVE or stages[-1].access != access:
-            stages.append(_Stage(access))
+        last = stages[-1] if stages else None
+        if not last or access is EXCLUSIVE or last.access != access or last.is_closed:
+            is_busy = last is not None and (last.is_busy or last.iteration != self._iteration)
+            stages.append(_Stage(access, self._iteration, is_busy))
         stages[-1].tickets[ticket] = None
         ticket.stages[name] = stages[-1]
         ticket.blocked += len(stages) > 1
@@ -111,8 +159,23 @@ class CallOrder:
             return
         for ticket in stages[0].tickets:
             ticket.blocked -= 1
-            if ticket.is_ready and ticket.on_ready:
-                ticket.on_ready()
+            if ticket.is_ready and ticket.wake:
+                ticket.wake(None)
+        if _may_share(stages[0]):
+            _invite(islice(stages, 1, CALLS_MAX))
+
+
+def _may_share(stage: _Stage) -> bool:
+    return all(ticket.wake and ticket.may_share for ticket in stage.tickets)
+
+
+def _invite(stages: Iterable[_Stage]) -> None:
+    """If the response to a group is lost, a retry also sees the later writes, so only a backlog is invited."""
+    for stage in takewhile(lambda stage: stage.is_busy and _may_share(stage), stages):
+        stage.is_closed = True
+        for ticket in stage.tickets:
+            if ticket.wake:
+                ticket.wake(EarlyEnd.INVITED)
 
 
 class Place:
@@ -130,8 +193,15 @@ class Place:
             self._key = (self._scope, session)
             if self._key not in self._orders:
                 self._orders[self._key] = CallOrder()
+            self._orders[self._key].note_iteration()
             self._ticket = self._orders[self._key].enter(claims)
         return self._ticket
+
+    def locate(self, call: GroupedCall) -> None:
+        """Tells the first request after a wait which calls it must follow."""
+        if self._ticket and self._ticket.may_share:
+            self._ticket.may_share = False
+            call.ticket, call.ahead = self._ticket, self._orders[self._key].ahead_of(self._ticket)
 
     def leave(self) -> None:
         ticket, self._ticket = self._ticket, None
@@ -141,11 +211,20 @@ class Place:
                 del self._orders[self._key]
 
 
-async def await_turn(ticket: Ticket, seconds: float) -> None:
-    if not ticket.is_ready:
-        ready = asyncio.get_running_loop().create_future()
-        ticket.on_ready = partial(settle, ready, None)
-        await within(seconds, ready)
+async def await_turn(ticket: Ticket, turn: Turn) -> EarlyEnd | None:
+    if ticket.is_ready:
+        return None
+    woken: asyncio.Future[EarlyEnd | None] = asyncio.get_running_loop().create_future()
+    ticket.wake, ticket.may_share = partial(settle, woken), turn.may_share
+    try:
+        await within(min(turn.seconds, turn.pause_seconds), woken)
+    except TimeoutError:
+        if turn.seconds <= turn.pause_seconds:
+            raise
+        return EarlyEnd.PAUSED
+    finally:
+        ticket.wake = None
+    return None if ticket.is_ready else woken.result()
 
 
 class TurnQueue:

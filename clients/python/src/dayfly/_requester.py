@@ -101,8 +101,7 @@ class Requester:
     def send(self, request: Request, poll_seconds: float | None = None) -> Plan[Success]:
         """Tries the URLs in turn until the deadline. With `poll_seconds`, long-polls for that time."""
         retries = Retries(self, request, poll_seconds)
-        yield from retries.await_turn()
-        return (yield from retries.run())
+        return (yield from retries.await_turn()) or (yield from retries.run())
 
 
 @dataclass

@@ -6,16 +6,17 @@ The JavaScript client has the same rules. `tests/fixtures/retries.json` specifie
 import math
 import random
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from ._cluster import FRESH, Failure, Request, Success, Window
 from ._drivers import Plan, Sleep
 from ._errors import DayflyError, Refused, Unavailable
 from ._failures import final_error, session_lost
+from ._groups import is_groupable
 from ._keys import KEY, RETRY
 from ._loss import Finding
-from ._order import Turn
+from ._order import EarlyEnd, Turn
 from ._session import decode
 from ._waiver import Waiver
 
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
 _POLL_SECONDS = 10
 # How long a replica may wait for the session's writes before the client checks for a loss.
 _SESSION_WAIT_SECONDS = 1
+# How long a read waits for earlier writes before each check for an outage.
+_OUTAGE_CHECK_SECONDS = 1
 # With several URLs, the share of its deadline after which an urgent request tries the next one.
 _URGENT_ATTEMPT_SHARE = 0.7
 # How much longer an urgent request may wait at a responsive replica for a slow broker.
@@ -85,14 +88,37 @@ class Retries:
         # The URLs that have held a best-effort read. Holding it again would only waste time.
         self._held: set[int] = set()
 
-    def await_turn(self) -> Plan[None]:
-        """Waits for the earlier calls on the request's keys. The wait counts against the deadline."""
-        if not self._request.claims:
-            return
-        try:
-            yield Turn(self._session, self._request.claims, self._left() - self._shortest_attempt())
-        except TimeoutError:
-            raise Unavailable("earlier calls on the same key did not end in time, so nothing was sent") from None
+    def await_turn(self, may_share: bool = True) -> Plan[Success | None]:
+        """Waits for the earlier calls on the request's keys. The wait counts against the deadline.
+
+        A read does not wait for writes that a broker outage holds up, and then returns its response.
+        """
+        request = self._request
+        if not request.claims:
+            return None
+        may_share &= self._may_group() and not (request.is_urgent or self._fresh)
+        may_share &= is_groupable(request.path, request.body)
+        pause = _OUTAGE_CHECK_SECONDS if request.is_data_read and self._fresh is not True else math.inf
+        while True:
+            try:
+                end = yield Turn(
+                    self._session, request.claims, self._left() - self._shortest_attempt(), may_share, pause
+                )
+            except TimeoutError:
+                message = "earlier calls on the same key did not end in time, so nothing was sent"
+                raise Unavailable(message) from None
+            request.is_following = end is EarlyEnd.INVITED
+            if end is not EarlyEnd.PAUSED:
+                return None
+            if response := (yield from self._read_in_outage()):
+                return response
+
+    def _read_in_outage(self) -> Plan[Success | None]:
+        """A replica serves a best-effort fresh read from its own copy only in an outage."""
+        cluster, attempt = self._cluster, self._next_attempt()
+        headers = _waiting(self._request, attempt.after, 0) | {FRESH: "best-effort"}
+        outcome = yield from cluster.attempt(cluster.preferred, replace(self._request), headers, attempt.limit)
+        return outcome if isinstance(outcome, Success) and outcome.headers.get(FRESH) == "false" else None
 
     def run(self) -> Plan[Success]:
         cluster, request = self._cluster, self._request
@@ -100,7 +126,7 @@ class Retries:
             yield from self._fail_unless_recovered()
         self._index = cluster.preferred
         request.window = Window(self._end - self._shortest_attempt(), self._end)
-        request.group_session = self._session if cluster.grouping and self._is_plain() else None
+        request.group_session = self._session if self._may_group() else None
         while True:
             attempt = self._next_attempt()
             outcome = yield from self._send(attempt)
@@ -110,19 +136,31 @@ class Retries:
             if isinstance(outcome, Success):
                 return self._succeed(attempt, outcome)
             self._note_failure(attempt, outcome)
-            if self._drop_unsupported_option(outcome):
-                continue
-            if not (yield from self._prepare_retry(attempt, outcome, is_last)):
+            is_changed = self._drop_unsupported_option(outcome)
+            if not (is_changed or (yield from self._prepare_retry(attempt, outcome, is_last))):
                 raise self._error(attempt)
+            if request.is_following and (response := (yield from self._return_to_queue(attempt, outcome))):
+                return response
+
+    def _return_to_queue(self, attempt: _Attempt, failure: Failure) -> Plan[Success | None]:
+        """Waits again after an attempt in the group of earlier calls. Only a call that was not run may follow again."""
+        try:
+            response = yield from self.await_turn(failure.was_queued)
+        except Unavailable:
+            raise self._error(attempt) from None
+        self._index = self._cluster.preferred
+        self._request.group_session = self._session if failure.was_queued else None
+        return response
 
     def _fail_unless_recovered(self) -> Plan[None]:
         outages = self._cluster.outages
         if not (yield from outages.has_ended(self._cluster.is_running)):
             raise Unavailable(f"no replica is responding, so nothing was sent ({outages.message})")
 
-    def _is_plain(self) -> bool:
+    def _may_group(self) -> bool:
         request = self._request
-        return not (self._is_poll or request.is_stream or request.base or "if-none-match" in request.headers)
+        is_special = self._is_poll or request.is_stream or request.base or "if-none-match" in request.headers
+        return self._cluster.grouping and not is_special
 
     def _left(self) -> float:
         return self._end - time.monotonic()
