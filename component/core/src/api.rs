@@ -168,7 +168,7 @@ impl CallKind {
     /// Returns whether the call writes data.
     pub fn is_write(&self) -> bool {
         match self {
-            Self::Group(group) => group.kind != group::GroupKind::Reads,
+            Self::Group(group) => group.kind.has_writes(),
             kind => matches!(kind, Self::Write { .. } | Self::Import(_)),
         }
     }

@@ -37,16 +37,12 @@ pub struct GroupResults {
 
 /// Returns whether `request` is a group.
 pub fn is_group(request: &Request) -> bool {
-    request.method == "POST" && matches!(&*request.path, READS_PATH | WRITES_PATH | MIXED_PATH)
+    GroupKind::of(request).is_some()
 }
 
 impl Group {
     pub fn parse(request: &Request) -> Result<Self, RequestError> {
-        let kind = match &*request.path {
-            READS_PATH => GroupKind::Reads,
-            WRITES_PATH => GroupKind::Writes,
-            _ => GroupKind::Mixed,
-        };
+        let kind = GroupKind::of(request).ok_or(RequestError::NoSuchPath)?;
         if let Some(name) = header::find_any(&request.headers, &CALL_HEADERS[..3]) {
             return Err(RequestError::BadRequest(format!("the header {name} belongs to a call, not to its group")));
         }
@@ -81,6 +77,23 @@ impl Group {
 }
 
 impl GroupKind {
+    pub fn of(request: &Request) -> Option<Self> {
+        match (&*request.method, &*request.path) {
+            ("POST", READS_PATH) => Some(Self::Reads),
+            ("POST", WRITES_PATH) => Some(Self::Writes),
+            ("POST", MIXED_PATH) => Some(Self::Mixed),
+            _ => None,
+        }
+    }
+
+    pub fn has_reads(self) -> bool {
+        self != Self::Writes
+    }
+
+    pub fn has_writes(self) -> bool {
+        self != Self::Reads
+    }
+
     /// Parses one call. An error concerns only that call.
     pub fn parse_call(self, request: &Request) -> Result<ApiCall, RequestError> {
         if let Some(name) = header::find_other(&request.headers, &CALL_HEADERS) {
@@ -110,9 +123,9 @@ impl GroupKind {
 
     fn accepts(self, call: &CallKind) -> bool {
         match call {
-            CallKind::Read { .. } | CallKind::ReadMany(_) => self != Self::Writes,
+            CallKind::Read { .. } | CallKind::ReadMany(_) => self.has_reads(),
             CallKind::Write { operations, .. } => {
-                self != Self::Reads && !matches!(operations[..], [(.., Operation::Record(..))])
+                self.has_writes() && !matches!(operations[..], [(.., Operation::Record(..))])
             }
             _ => false,
         }

@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 
 use dayfly_crypto::{AccessClaims, AccessGrant, Right, fingerprint};
 
+use super::group::GroupKind;
 use super::routes::GRANTS_PATH;
-use super::{ApiResponse, CallKind, group, header, hex, parse};
+use super::{ApiResponse, CallKind, header, hex, parse};
 use crate::http::Request;
 
 const PARAMETER: &str = "dayfly-scope=";
@@ -58,7 +59,10 @@ pub fn attach(request: &mut Request, claims: &AccessClaims) {
     while let (query, Some(_)) = split(&request.query) {
         request.query.truncate(query.len());
     }
-    let may_have_key = || request.path == group::WRITES_PATH || matches!(header::idempotency_key(request), Ok(Some(_)));
+    let may_have_key = || {
+        GroupKind::of(request).is_some_and(GroupKind::has_writes)
+            || matches!(header::idempotency_key(request), Ok(Some(_)))
+    };
     let subject = claims.sub.as_ref().filter(|_| may_have_key());
     let mut scope = match subject {
         Some(subject) => hex::encode(&fingerprint(&subject.to_string())[..HASH_BYTES]),
@@ -96,7 +100,7 @@ fn must_hide_other_types(request: &Request, claims: &AccessClaims) -> bool {
         return false;
     }
     if !matches!(&*request.method, "GET" | "HEAD") {
-        return request.path == group::READS_PATH;
+        return GroupKind::of(request).is_some_and(GroupKind::has_reads);
     }
     let Ok(CallKind::Read { name, options, .. }) = parse(request).map(|call| call.kind) else { return false };
     !options.or_empty && !claims.permit(Right::Read, &name, None)

@@ -2,14 +2,14 @@
 //!
 //! A response can wait for only one frame, so all writes of a group share one. A call that cannot
 //! be part of it, or that would have to wait, is not applied. The client then sends it alone.
-//! Nor are the later calls on the keys of any failed call, which would overtake its retry. Only a
-//! group of reads has no order to keep.
+//! In a group with writes, the later calls on the keys of a failed call are not run either. They
+//! would overtake its retry.
 
 use std::collections::BTreeSet;
 
 use super::Replica;
 use super::node::writes::FrameSharing;
-use crate::api::group::{Group, GroupKind, GroupResults};
+use crate::api::group::{Group, GroupResults};
 use crate::api::{ApiCall, ApiResponse, CallKind};
 use crate::effect::FrameId;
 use crate::error::RequestError;
@@ -59,8 +59,7 @@ impl Replica {
         turn: &mut Turn<'_>,
     ) -> (ApiResponse, Option<FrameId>) {
         let calls: Vec<_> = group.calls.iter().map(|request| group.kind.parse_call(request)).collect();
-        let has_writes = group.kind != GroupKind::Reads;
-        if has_writes {
+        if group.kind.has_writes() {
             self.make_room_for(&group.calls, turn);
             self.node.store.prefetch(&calls, first_name);
         }
@@ -83,7 +82,7 @@ impl Replica {
                 }
                 Err(error) => {
                     let is_missing = matches!(error, RequestError::NoSuchKey | RequestError::KeyHasOtherType(_));
-                    if has_writes && !is_missing {
+                    if group.kind.has_writes() && !is_missing {
                         deferred.0.extend(group.kind.parse_call(request).iter().flat_map(keys_of));
                     }
                     results.push(&ApiResponse::error(&error));

@@ -63,6 +63,7 @@ fn user_is_stopped_at_the_default_quota_on_every_route_and_replica() {
         ("/v1/data/lwwregister/anna.new", json!({"set": value})),
         ("/v1/batch", json!([{"key": "anna.new", "type": "orset", "add": [value]}])),
         ("/v1/group/writes", json!([{"method": "POST", "path": "/v1/data/gset/anna.new", "body": {"add": [value]}}])),
+        ("/v1/group/mixed", json!([{"method": "POST", "path": "/v1/data/gset/anna.new", "body": {"add": [value]}}])),
         ("/v1/import", json!([line])),
     ] {
         for at in 0..2 {
