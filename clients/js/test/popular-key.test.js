@@ -8,7 +8,7 @@ import { rateLimitStore } from "dayfly/express";
 import { link } from "./link.js";
 import { LONG_TIMEOUTS } from "./partition.js";
 import { generator } from "./programs.js";
-import { clusterName, dayfly, setting, up } from "./servers.js";
+import { clusterName, dayfly, makeToken, setting, TOKEN_KEYS, up } from "./servers.js";
 
 const [ROUNDS, VISITS_PER_ROUND] = [8, 20];
 const realFetch = fetch;
@@ -34,7 +34,7 @@ async function buffered(to, init) {
   return { status, ok, headers, text: async () => text };
 }
 
-/** Makes each visit in its own turn. Returns their results, and the most rounds that one has taken. */
+/** Makes each visit in its own turn. Returns their results, and the most rounds that one took. */
 async function traffic(network, visit) {
   const results = [];
   let [round, unfinished, longest] = [0, 0, 0];
@@ -98,10 +98,35 @@ test("a call on a popular key takes at most two round trips", async (t) => {
     const network = new Rounds();
     const store = rateLimitStore(connect(network), { deadlineMs: LONG_TIMEOUTS.deadlineMs });
     store.init({ windowMs: 3_600_000 });
+    const earlier = Promise.all(Array.from({ length: 100 }, () => store.increment("a")));
+    await network.finishOne();
+    await earlier;
     const { results, longest } = await traffic(network, (n) => (n % 2 ? store.decrement("a") : store.increment("a")));
     assert.equal(longest, 2);
-    assert.deepEqual(new Set(results.map((hits) => hits?.totalHits)), new Set([1, undefined]));
+    assert.deepEqual(new Set(results.map((hits) => hits?.totalHits)), new Set([101, undefined]));
   });
+});
+
+test("refunds after a reset do not let later hits past the limit", async (t) => {
+  const store = rateLimitStore(new Dayfly((await up(t, "--replicas", "1")).url, LONG_TIMEOUTS));
+  store.init({ windowMs: 3_600_000 });
+  await Promise.all([store.increment("a"), store.increment("a"), store.resetKey("a")]);
+  const [, , ...hits] = await Promise.all(
+    ["decrement", "decrement", "increment", "increment"].map((it) => store[it]("a")),
+  );
+  assert.deepEqual(
+    hits.map(({ totalHits }) => totalHits),
+    [1, 2],
+  );
+});
+
+test("a group with writes does not reveal the types that a token hides", async (t) => {
+  const { url } = await up(t, "--replicas", "1", "--token-keys", TOKEN_KEYS);
+  await new Dayfly(url, { ...LONG_TIMEOUTS, token: makeToken("--may", "all") }).ivar("k").set(1);
+  const headers = { authorization: `Bearer ${makeToken("--may", "read,write", "--type", "gcounter")}` };
+  const body = JSON.stringify([{ method: "GET", path: "/v1/data/gcounter/k" }]);
+  const text = await (await fetch(`${url}/v1/group/mixed`, { method: "POST", headers, body })).text();
+  assert.ok(text.includes("no_such_key") && !text.includes("ivar"), text);
 });
 
 test("a missing key in a group with writes has observed nothing", async (t) => {
@@ -116,13 +141,16 @@ for (const [name, respond] of Object.entries({
   "at a server without mixed groups": async () => new Response("", { status: 404 }),
 })) {
   test(`on a popular key ${name}, each write counts once and each read has the earlier ones`, async (t) => {
-    const { url } = await up(t, "--replicas", "1");
+    const { url } = await up(t, "--replicas", "1", "--token-keys", TOKEN_KEYS);
+    // The idempotency keys that a user chooses have their own namespace.
+    const token = makeToken("--may", "read,write", "--subject", "anna");
     let mixed = 0;
     const send = (to, init) => (to.endsWith("/mixed") ? (mixed++, respond) : realFetch)(to, init);
-    const likes = new Dayfly(url, { ...LONG_TIMEOUTS, fetch: send }).gcounter("likes");
+    const likes = new Dayfly(url, { ...LONG_TIMEOUTS, token, fetch: send }).gcounter("likes");
     const calls = [];
     for (let n = 0; n < 40; n++) {
-      calls.push(n % 2 ? likes.increment() : likes.get());
+      const options = n % 4 === 1 ? { idempotencyKey: `like-${n}` } : {};
+      calls.push(n % 2 ? likes.increment(1, options) : likes.get());
       await undefined;
     }
     (await Promise.all(calls)).forEach((value, n) => assert.ok(value >= Math.ceil(n / 2), `call ${n} got ${value}`));

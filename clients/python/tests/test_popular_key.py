@@ -45,7 +45,7 @@ class Rounds(httpx.AsyncBaseTransport):
 
 
 async def traffic(network, visit):
-    """Makes each visit in its own iteration. Returns their results, and the most rounds that one has taken."""
+    """Makes each visit in its own iteration. Returns the results, and the most rounds one took."""
     began, tasks, longest, number = {}, [], 0, 0
     while number < ROUNDS or began:
         for _ in range(VISITS_PER_ROUND if number < ROUNDS else 0):

@@ -35,7 +35,7 @@ export function inOrder(db, claims, options, task) {
 
 /**
  * Like `inOrder`, for a task that takes effect with its first request. That request may share a
- * group with earlier and later calls, so the task starts at once. It must use the options it is given.
+ * group with earlier and later calls, so the task starts at once. It must use the given options.
  * @template T
  * @param {object} db
  * @param {Claim[]} claims

@@ -33,6 +33,7 @@ import { Session } from "./session.js";
  * @property {import("../wire/connections.js").Lane} [lane]
  * @property {import("./order.js").Ticket} [ticket] Its place in the queues of its keys.
  * @property {boolean} [isQueued] Whether it was behind another call when it was made.
+ * @property {boolean} [hasPassed] Whether this read has returned without waiting for its turn.
  * @property {boolean} [inDoubt] Whether some attempt at this write may have been applied.
  * @property {boolean} [isSessionAhead]
  * @property {{token: string, opaque: string}} [attached] The session's part of `headers`.

@@ -14,8 +14,8 @@ import { READ } from "./claims.js";
 const DELETIONS_PER_MAP = 1000;
 
 /**
- * Consecutive calls on one key that need not wait for each other. A key's first phase runs, and later
- * ones may follow in its group.
+ * Consecutive calls on one key that need not wait for each other. A key's first phase runs, and
+ * later ones may follow in its group.
  */
 class Phase {
   /** @type {Phase | undefined} */
@@ -45,7 +45,7 @@ class Phase {
     if (previous) previous.next = this;
   }
 
-  /** A call that joined a phase behind its group could start before that has finished. */
+  /** Returns whether a new call joins it. None does once it has followed in a group. */
   accepts(/** @type {Claim} */ { mode }) {
     return mode !== undefined && mode === this.mode && !(this.previous && this.group);
   }
@@ -174,7 +174,7 @@ export class Ticket {
     }
   }
 
-  /** Returns itself for the first request of a call. Its further requests have no place of their own. */
+  /** Returns itself for a call's first request. Further requests have no place of their own. */
   lend() {
     if (this.#isLent) return undefined;
     this.#isLent = true;

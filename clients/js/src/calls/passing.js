@@ -1,6 +1,6 @@
 // Keeps a read from waiting for earlier writes that a broker outage holds up.
 
-import { timing } from "../base/time.js";
+import { abortController, timing } from "../base/time.js";
 import { FRESH_HEADER } from "./fresh.js";
 
 /**
@@ -23,26 +23,33 @@ const CHECK_MS = 5000;
  */
 export function passInOutage(cluster, read, ordered) {
   return new Promise((resolve, reject) => {
-    let isWaiting = true;
+    /** @type {AbortController | undefined} */
+    let checking;
     const check = async () => {
-      const result = await readInOutage(cluster, read).catch(() => undefined);
+      const { signal } = (checking = abortController());
+      const result = await readInOutage(cluster, read, signal).catch(() => undefined);
+      read.hasPassed = result !== undefined;
       if (result) resolve(result);
-      else if (isWaiting) cancelTimer = timing.startTimer(check, PAUSE_MS);
+      else if (!signal.aborted) cancelTimer = timing.startTimer(check, PAUSE_MS);
     };
     let cancelTimer = timing.startTimer(check, PAUSE_MS);
     ordered.then(resolve, reject).finally(() => {
-      isWaiting = false;
       cancelTimer();
+      checking?.abort();
     });
   });
 }
 
-/** A replica serves a best-effort fresh read from its own copy only in an outage. */
-async function readInOutage(/** @type {Cluster} */ cluster, /** @type {Call} */ read) {
+/** A best-effort read is not fresh only if the replica cannot reach the broker or the combiner. */
+async function readInOutage(
+  /** @type {Cluster} */ cluster,
+  /** @type {Call} */ read,
+  /** @type {AbortSignal} */ signal,
+) {
   const headers = new Map(read.headers).set(FRESH_HEADER, "best-effort");
   const call = { ...read, headers, ticket: undefined, isQueued: false, mayGroup: true };
-  await cluster.authorize(headers, CHECK_MS, undefined);
+  await cluster.authorize(headers, CHECK_MS, signal);
   cluster.attachSession(call);
-  const result = await cluster.attempt(cluster.urls[cluster.current], call, CHECK_MS, 0);
+  const result = await cluster.attempt(cluster.urls[cluster.current], call, CHECK_MS, 0, signal);
   return !result.error && result.headers.get(FRESH_HEADER) === "false" ? result : undefined;
 }

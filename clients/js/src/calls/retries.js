@@ -1,7 +1,7 @@
 // Retries and failover: when to resend a call, to which URL, and which error to report.
 
 import { DayflyError } from "../base/error.js";
-import { sleep, timing } from "../base/time.js";
+import { aborted, sleep, timing } from "../base/time.js";
 import { LAST_ATTEMPT_MS } from "./cluster.js";
 import { FRESH_HEADER } from "./fresh.js";
 import { markRetry } from "./keys.js";
@@ -91,6 +91,7 @@ export class Retries {
   async run() {
     for (let isLast = false; ;) {
       const followed = this.#call.ticket?.isBlocked ? await this.#waitInQueue() : undefined;
+      if (this.#call.hasPassed) throw aborted(undefined);
       const authorizing = followed ? undefined : this.#authorize();
       if (authorizing) await authorizing;
       const attempt = followed?.attempt ?? this.#prepare();
@@ -99,7 +100,7 @@ export class Retries {
       if (!result.error) return this.#succeed(attempt, result);
       this.#noteFailure(attempt, result);
       if (this.#dropUnsupportedOption() || this.#renewToken()) continue;
-      if (isLast) throw this.#error;
+      if (isLast || this.#call.hasPassed) throw this.#error;
       const index = this.#index;
       if (await this.#prepareRetry(attempt, result)) continue;
       isLast = await this.#extendForSlowBroker(attempt, result, index);

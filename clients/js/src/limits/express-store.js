@@ -5,10 +5,13 @@ import { checkOptions, checkStore } from "../base/error.js";
 import { asStep, COUNT, READ } from "../calls/claims.js";
 import { bestEffort, urgent } from "../calls/policy.js";
 import { HoldingWindow } from "./held-hits.js";
+import { OwnHits } from "./own-hits.js";
 import { claimScope } from "./scopes.js";
 import { FixedWindow, total } from "./windows.js";
 
 const DEFAULT_PREFIX = "rate-limit/";
+/** A refund must follow the earlier hits, but need not wait for other refunds. */
+const REFUND = "refund";
 const COLLISION =
   "two rate limits would share their counters: give each its own store, as in " +
   'rateLimitStore(db, { prefix: "logins/" })';
@@ -25,6 +28,7 @@ export function rateLimitStore(db, options = {}) {
   let { prefix = DEFAULT_PREFIX } = options;
   checkStore(db, prefix);
   let [windowMs, problem] = [0, "pass the store to rateLimit() first, with a windowMs above 0"];
+  const ownHits = new OwnHits();
   const windowOf = (/** @type {string} */ id) => {
     if (!(windowMs > 0)) throw new TypeError(problem);
     return new HoldingWindow(db, new FixedWindow(db, keyFor(prefix, id), windowMs));
@@ -53,18 +57,30 @@ export function rateLimitStore(db, options = {}) {
     },
     async increment(id) {
       const window = windowOf(id);
-      return toHits((await window.asOneCall(COUNT, write, (step) => window.add(1, step))).slots);
+      const own = ownHits.of(window.key);
+      const { slots, endsAt } = await window.asOneCall(COUNT, write, (step) => window.add(1, step));
+      own.add(endsAt);
+      return toHits(slots);
     },
     async decrement(id) {
       const window = windowOf(id);
-      // It must follow the earlier hits, but need not wait for other refunds.
-      await window.asOneCall("refund", write, (step) => window.refund(1, (stored) => stored.refundCurrent(step)));
+      const endsAt = ownHits.of(window.key).take();
+      if (endsAt !== undefined) return window.asOneCall(REFUND, write, (step) => window.refund(1, endsAt, step));
+      await window.inOrder(REFUND, read, async (step, queuedMs) => {
+        const [slot] = await window.read(step);
+        if (slot) await window.refund(1, slot.endsAt, asStep(write, queuedMs));
+      });
     },
     async resetKey(id) {
-      await windowOf(id).delete(write);
+      const window = windowOf(id);
+      ownHits.forget(window.key);
+      await window.delete(write);
     },
     async resetAll() {
-      for await (const { key } of db.list({ prefix, type: "pncounter" })) await db.pncounter(key).delete();
+      for await (const { key } of db.list({ prefix, type: "pncounter" })) {
+        ownHits.forget(key);
+        await db.pncounter(key).delete();
+      }
     },
   };
 }

@@ -17,16 +17,13 @@ const KEYS_MAX = 100_000;
 /** @type {WeakMap<object, Map<string, Held>>} */
 const heldByClient = new WeakMap();
 
-/**
- * A window that counts rejected hits in this process, and sends them with the key's next hit.
- * @template {Window} [W=Window]
- */
+/** A window that counts rejected hits in this process, and sends them with the key's next hit. */
 export class HoldingWindow {
   #db;
   #all;
   #window;
 
-  constructor(/** @type {object} */ db, /** @type {W} */ window) {
+  constructor(/** @type {object} */ db, /** @type {Window} */ window) {
     if (!heldByClient.has(db)) heldByClient.set(db, new Map());
     this.#all = /** @type {Map<any, Held>} */ (heldByClient.get(db));
     this.#db = db;
@@ -58,6 +55,8 @@ export class HoldingWindow {
    * @param {(options: import("../calls/policy.js").Options) => Promise<T>} task
    */
   asOneCall(mode, options, task) {
+    // Earlier calls may change the held hits, so the task must not start before they have finished.
+    if (this.#held()) return this.inOrder(mode, options, task);
     return asOneCall(this.#db, [{ key: this.key, mode }], options, task);
   }
 
@@ -84,11 +83,10 @@ export class HoldingWindow {
     return { slots: this.#withHeld(slots), endsAt };
   }
 
-  /** Takes back hits that are held, or else has `send` do so. */
-  async refund(/** @type {number} */ cost, /** @type {(window: W) => Promise<void>} */ send) {
+  async refund(/** @type {number} */ cost, /** @type {number} */ endsAt, /** @type {WriteOptions} */ options) {
     const held = this.#held();
     if (held && held.count - held.sending >= cost) held.count -= cost;
-    else await send(this.#window).catch(ignoreBusy);
+    else await this.#window.refund(cost, endsAt, options).catch(ignoreBusy);
   }
 
   delete(/** @type {WriteOptions} */ options) {

@@ -83,7 +83,7 @@ export class Limiter {
     if (total(slots) <= this.#limit) return this.#noteIfFull(key, this.#decide(slots, 0));
     // Other hits have used up the limit.
     this.#noteIfFull(key, this.#decide(slots, cost));
-    await window.refund(cost, (stored) => stored.refund(cost, endsAt, write));
+    await window.refund(cost, endsAt, write);
     for (const slot of slots) if (slot.endsAt === endsAt) slot.count -= cost;
     return this.#decide(slots, cost);
   }

@@ -55,18 +55,6 @@ export class FixedWindow {
     await this.handle.decrement(cost, { ...options, expiresAt: endsAt, ttlIfNone: true }).catch(ignorePastDeadline);
   }
 
-  /** Takes back a hit of the current window, if it has any. */
-  async refundCurrent(/** @type {CallOptions} */ options) {
-    const { json } = await this.handle._send(
-      { expires_in: this.windowMs / 1000, decrement: 1, ttl_if_none: true },
-      options,
-    );
-    if (!(json.value < 0)) return;
-    await this.handle
-      .increment(1, { ...options, expiresAt: json.expires_at, ttlIfNone: true })
-      .catch(ignorePastDeadline);
-  }
-
   #isTooLong(/** @type {number} */ endsAt) {
     return endsAt > Date.now() + this.windowMs + SKEW_MS;
   }

@@ -204,7 +204,7 @@ class Cluster:
         headers = yield from self._headers(request.headers | headers)
         outcome = yield from self._send_grouped(index, request, headers, limit)
         if outcome is None and request.is_following:
-            return Failure("earlier calls on the same key had not ended", was_queued=True)
+            return Failure("earlier calls on the same key had not finished", was_queued=True)
         if outcome is None:
             target = query_form(request.path) or request.path
             outcome = yield from self._send(request.base or self.urls[index], target, request, headers, limit)
@@ -229,7 +229,7 @@ class Cluster:
             return None
         own, shared = groups.split_headers(headers)
         route = (index, id(session), request.is_urgent, groups.fixed_headers(shared))
-        # In an outage, a replica rejects only the writes with a key, and the others would overtake them.
+        # In an outage, a replica rejects only writes with a key, and others would overtake them.
         options = (shared.get("prefer"), KEY in own)
         text, send = groups.encode(request.method, target, own, request.body), partial(self._send_group, index, request)
         was_in_doubt, request.in_doubt = request.in_doubt, request.is_write

@@ -35,7 +35,7 @@ class GroupedCall:
     limit: float
     # Returns the plan that sends these calls, and results in their outcomes.
     send: Callable[[Sequence["GroupedCall"]], Any]
-    # If the call has had to wait, its position, and those of the unfinished calls directly before it.
+    # If the call has waited, its position, and those of the unfinished calls directly before it.
     ticket: Hashable = None
     ahead: Sequence[Hashable] = ()
 

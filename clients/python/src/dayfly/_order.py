@@ -22,7 +22,7 @@ from ._groups import CALLS_MAX, GroupedCall
 
 
 class EarlyEnd(Enum):
-    """Why a wait has ended although earlier calls have not."""
+    """Why a wait is over although earlier calls have not finished."""
 
     # The call may be sent in their group.
     INVITED = auto()
@@ -33,8 +33,8 @@ class EarlyEnd(Enum):
 class Turn:
     """An effect that waits for the earlier calls, and raises TimeoutError after `seconds`.
 
-    It results in None, or in an `EarlyEnd`. The plan keeps its turn until it ends, emits a value, or
-    asks for one with other claims.
+    It results in None, or in an `EarlyEnd`. The plan keeps its turn until it returns, emits a
+    value, or asks for one with other claims.
     """
 
     # The calls of different sessions are independent.
@@ -56,7 +56,7 @@ class _Stage:
     iteration: int
     # Whether calls keep arriving while earlier ones wait.
     is_busy: bool
-    # Whether its calls have been invited. A further one could start before their group has finished.
+    # Whether its calls have been invited. A further one then waits for their group.
     is_closed: bool = False
     # An ordered set, so that commuting calls too are sent in order.
     tickets: "dict[Ticket, None]" = field(default_factory=dict)
@@ -94,7 +94,7 @@ class CallOrder:
         return not (self._stages or self._listings)
 
     def note_iteration(self) -> None:
-        """Lets the calls of this iteration of the event loop be told from later ones."""
+        """Separates the calls of this iteration of the event loop from later ones."""
         if not self._is_in_iteration:
             self._is_in_iteration = True
             asyncio.get_running_loop().call_soon(self._end_iteration)
@@ -170,7 +170,11 @@ def _may_share(stage: _Stage) -> bool:
 
 
 def _invite(stages: Iterable[_Stage]) -> None:
-    """If the response to a group is lost, a retry also sees the later writes, so only a backlog is invited."""
+    """Lets the calls of a backlog follow in the group of the first stage.
+
+    If the response to a group is lost, a retry also sees the later writes. Calls that were all made
+    at once therefore take turns.
+    """
     for stage in takewhile(lambda stage: stage.is_busy and _may_share(stage), stages):
         stage.is_closed = True
         for ticket in stage.tickets:
@@ -198,7 +202,7 @@ class Place:
         return self._ticket
 
     def locate(self, call: GroupedCall) -> None:
-        """Tells the first request after a wait which calls it must follow."""
+        """Records which calls the first request after a wait must follow."""
         if self._ticket and self._ticket.may_share:
             self._ticket.may_share = False
             call.ticket, call.ahead = self._ticket, self._orders[self._key].ahead_of(self._ticket)

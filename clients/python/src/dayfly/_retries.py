@@ -29,7 +29,9 @@ _POLL_SECONDS = 10
 # How long a replica may wait for the session's writes before the client checks for a loss.
 _SESSION_WAIT_SECONDS = 1
 # How long a read waits for earlier writes before each check for an outage.
-_OUTAGE_CHECK_SECONDS = 1
+_OUTAGE_PAUSE_SECONDS = 1
+# The limit of that check, during which the read cannot take its turn.
+_OUTAGE_CHECK_SECONDS = 1.5
 # With several URLs, the share of its deadline after which an urgent request tries the next one.
 _URGENT_ATTEMPT_SHARE = 0.7
 # How much longer an urgent request may wait at a responsive replica for a slow broker.
@@ -91,21 +93,21 @@ class Retries:
     def await_turn(self, may_share: bool = True) -> Plan[Success | None]:
         """Waits for the earlier calls on the request's keys. The wait counts against the deadline.
 
-        A read does not wait for writes that a broker outage holds up, and then returns its response.
+        If an outage holds up the earlier writes, a read is sent anyway. Returns its response.
         """
         request = self._request
         if not request.claims:
             return None
         may_share &= self._may_group() and not (request.is_urgent or self._fresh)
         may_share &= is_groupable(request.path, request.body)
-        pause = _OUTAGE_CHECK_SECONDS if request.is_data_read and self._fresh is not True else math.inf
+        pause = _OUTAGE_PAUSE_SECONDS if request.is_data_read and self._fresh is not True else math.inf
         while True:
             try:
                 end = yield Turn(
                     self._session, request.claims, self._left() - self._shortest_attempt(), may_share, pause
                 )
             except TimeoutError:
-                message = "earlier calls on the same key did not end in time, so nothing was sent"
+                message = "earlier calls on the same key did not finish in time, so nothing was sent"
                 raise Unavailable(message) from None
             request.is_following = end is EarlyEnd.INVITED
             if end is not EarlyEnd.PAUSED:
@@ -114,10 +116,11 @@ class Retries:
                 return response
 
     def _read_in_outage(self) -> Plan[Success | None]:
-        """A replica serves a best-effort fresh read from its own copy only in an outage."""
+        """A best-effort read is not fresh only if the replica lacks the broker or the combiner."""
         cluster, attempt = self._cluster, self._next_attempt()
         headers = _waiting(self._request, attempt.after, 0) | {FRESH: "best-effort"}
-        outcome = yield from cluster.attempt(cluster.preferred, replace(self._request), headers, attempt.limit)
+        limit = min(attempt.limit, _OUTAGE_CHECK_SECONDS)
+        outcome = yield from cluster.attempt(cluster.preferred, replace(self._request), headers, limit)
         return outcome if isinstance(outcome, Success) and outcome.headers.get(FRESH) == "false" else None
 
     def run(self) -> Plan[Success]:
@@ -143,13 +146,13 @@ class Retries:
                 return response
 
     def _return_to_queue(self, attempt: _Attempt, failure: Failure) -> Plan[Success | None]:
-        """Waits again after an attempt in the group of earlier calls. Only a call that was not run may follow again."""
+        """Waits again after following earlier calls. Only a call that was not run may follow again."""
         try:
             response = yield from self.await_turn(failure.was_queued)
         except Unavailable:
             raise self._error(attempt) from None
-        self._index = self._cluster.preferred
-        self._request.group_session = self._session if failure.was_queued else None
+        if failure.was_queued:
+            self._index, self._request.group_session = self._cluster.preferred, self._session
         return response
 
     def _fail_unless_recovered(self) -> Plan[None]:
