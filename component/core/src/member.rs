@@ -388,10 +388,11 @@ impl Members {
         self.table.iter().filter(move |(_, member)| !self.is_expired(member.awake_until, now))
     }
 
-    /// Returns the name of an awake member whose format is below `formats`, if there is one.
+    /// Returns the name of the oldest awake member whose format is below `formats`, if any.
     pub fn running_member_below(&self, formats: Formats, now: Timestamp) -> Option<&str> {
         let is_below = |host: &str| Formats::of_host(host).1 < formats;
-        self.with_host(is_below, now).find(|(_, it)| self.presence(*it, now) == MemberPresence::Awake).map(|it| it.0)
+        let awake = self.with_host(is_below, now).filter(|(_, it)| self.presence(*it, now) == MemberPresence::Awake);
+        awake.min_by_key(|(_, it)| it.incarnation).map(|(name, _)| name)
     }
 
     /// Returns the name of a member, if any, that has disabled folding.

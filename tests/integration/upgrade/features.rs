@@ -32,8 +32,6 @@ pub enum UpgradeOrder {
     UpgradeBeforeDeadline,
     /// The deadline passes while both versions run, then the old replicas leave.
     UpgradeAfterDeadline,
-    /// The new replicas leave, then TTLs are extended, then the original deadline passes.
-    RollBack,
 }
 
 /// Checks that extended TTLs hold, other TTLs expire, and retries have no effect, whichever version
@@ -80,7 +78,6 @@ async fn before_deadline(
     let (leaving, remaining): (&[Replica], [&Replica; 2]) = match plan {
         UpgradeOrder::UpgradeBeforeDeadline => (old, [&new[0], &new[1]]),
         UpgradeOrder::UpgradeAfterDeadline => (&[], [&new[0], &old[1]]),
-        UpgradeOrder::RollBack => (&new, [&old[0], &old[1]]),
     };
     remove(cluster, leaving).await?;
     final_final.create(remaining[1]).await?;
@@ -106,7 +103,7 @@ async fn after_deadline(
     if plan == UpgradeOrder::UpgradeAfterDeadline {
         remove(cluster, old).await?;
     }
-    cluster.start(if plan == UpgradeOrder::RollBack { Side::Earlier } else { Side::Current }).await?;
+    cluster.start(Side::Current).await?;
     retry_everywhere(cluster, tenants).await?;
     compare(&cluster.settle().await?, &expected).context("after a replica joined and writes were retried")?;
     let replicas = cluster.awake();

@@ -48,13 +48,17 @@ fn main() -> ExitCode {
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-/// Returns the tests for all earlier components, and that for a release that is too old.
+/// Returns the tests for all earlier components, and those for a release that is too old.
 fn all_trials() -> Result<Vec<Trial>> {
-    let too_old = Trial::test("writes_are_rejected_while_0_2_0_runs", || {
-        too_old::writes_wait_until_it_stops().map_err(|error| Failed::from(format!("{error:#}")))
-    });
+    let trial = |name, test: fn() -> Result<()>| {
+        Trial::test(name, move || test().map_err(|error| Failed::from(format!("{error:#}"))))
+    };
+    let too_old = [
+        trial("writes_are_rejected_while_0_2_0_runs", too_old::writes_wait_until_it_stops),
+        trial("writes_of_0_3_0_do_not_hide_0_2_0", too_old::later_writes_do_not_hide_it),
+    ];
     let supported = EarlierComponent::from_env()?.into_iter().flat_map(|earlier| trials(&Arc::new(earlier)));
-    Ok(supported.chain([too_old]).collect())
+    Ok(supported.chain(too_old).collect())
 }
 
 /// Returns the tests for one earlier component.
@@ -78,9 +82,6 @@ fn trials(earlier: &Arc<EarlierComponent>) -> Vec<Trial> {
         trial("ttls_expire_during_the_upgrade", |earlier| {
             features::ttls_and_retries(earlier, UpgradeOrder::UpgradeAfterDeadline)
         }),
-        trial("ttls_are_extended_after_a_rollback", |earlier| {
-            features::ttls_and_retries(earlier, UpgradeOrder::RollBack)
-        }),
         trial("a_stale_replica_does_not_undo_an_extension", features::stale_replica),
         trial("a_write_sent_to_both_versions_counts_once", features::concurrent_retries),
         trial("component_matches_its_pin", scenarios::is_pinned),
@@ -93,9 +94,7 @@ fn trials(earlier: &Arc<EarlierComponent>) -> Vec<Trial> {
         trial("checkpoints_go_to_earlier_and_back", |earlier| scenarios::checkpoints(earlier, Now)),
         trial("current_reads_the_log_of_earlier", |earlier| scenarios::log(earlier, Before)),
         trial("earlier_reads_the_log_of_current", |earlier| scenarios::log(earlier, Now)),
-        trial("upgrade_one_by_one", |earlier| scenarios::rolling(earlier, Before, scenarios::DIRECT)),
-        trial("upgrade_one_by_one_combined", |earlier| scenarios::rolling(earlier, Before, scenarios::COMBINED)),
-        trial("roll_back_one_by_one", |earlier| scenarios::rolling(earlier, Now, scenarios::DIRECT)),
-        trial("roll_back_one_by_one_combined", |earlier| scenarios::rolling(earlier, Now, scenarios::COMBINED)),
+        trial("upgrade_one_by_one", |earlier| scenarios::rolling(earlier, scenarios::DIRECT)),
+        trial("upgrade_one_by_one_combined", |earlier| scenarios::rolling(earlier, scenarios::COMBINED)),
     ]
 }

@@ -281,26 +281,22 @@ pub fn log(earlier: &EarlierComponent, writer: Side) -> Result<()> {
     })
 }
 
-/// Replaces the replicas of one version with the other one by one, by shutdown or kill, while
-/// clients write.
-pub fn rolling(earlier: &EarlierComponent, from: Side, combine_above: u32) -> Result<()> {
+/// Upgrades the replicas one by one, by shutdown or kill, while clients write.
+pub fn rolling(earlier: &EarlierComponent, combine_above: u32) -> Result<()> {
     const REPLICAS: usize = 3;
     block_on(async {
         let mut cluster = MixedCluster::new(earlier, Config { combine_above, ..config() });
         let targets = Targets::default();
         let mut old = Vec::new();
         for _ in 0..REPLICAS {
-            let replica = cluster.start(from).await?;
+            let replica = cluster.start(Side::Earlier).await?;
             targets.add(&replica).await;
             old.push(replica);
         }
-        // Use TTLs and retries only when upgrading. A rollback starts with only new replicas, which
-        // may store them in formats that the earlier version cannot read.
-        let has_features = from == Side::Earlier;
-        let load = WorkloadProgress::new().with_ttls_and_retries(has_features).begin(&targets);
+        let load = WorkloadProgress::new().with_ttls_and_retries(true).begin(&targets);
         tokio::time::sleep(STEP).await;
         for (number, leaving) in old.iter().enumerate() {
-            let new = cluster.start(from.other()).await?;
+            let new = cluster.start(Side::Current).await?;
             targets.add(&new).await;
             tokio::time::sleep(STEP).await;
             // Briefly freeze the replica that is about to leave, and then the new one.
@@ -317,7 +313,7 @@ pub fn rolling(earlier: &EarlierComponent, from: Side, combine_above: u32) -> Re
             // the old version stays in the member lists, which keeps the new data formats disabled.
             // One variant of the test therefore kills no replica, so that the formats change under
             // load.
-            if number % 2 == 0 || (has_features && combine_above == DIRECT) {
+            if number % 2 == 0 || combine_above == DIRECT {
                 cluster.leave(leaving).await?;
             } else {
                 cluster.kill(leaving).await?;

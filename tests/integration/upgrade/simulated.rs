@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use dayfly_core::config::Config;
 use dayfly_tests::component::ComponentFactory;
-use dayfly_tests::instance::CoreFactory;
+use dayfly_tests::instance::{CoreFactory, InstanceFactory};
 use dayfly_tests::simulation::client::{get_request, json_request};
 use dayfly_tests::simulation::cluster::SimCluster;
 use dayfly_tests::simulation::features::{Situation, run_seeds};
@@ -18,6 +18,8 @@ use serde_json::json;
 
 use crate::cluster::Side;
 use crate::earlier::EarlierComponent;
+
+const AWAKE_MS: u64 = 10_000;
 
 /// Runs random clusters that are upgraded from `earlier`, and checks them against the model.
 pub fn all_features(earlier: &EarlierComponent) -> Result<()> {
@@ -58,16 +60,21 @@ pub fn long_outage(earlier: &EarlierComponent) -> Result<()> {
 
 /// Starts a replica of `earlier` and then a current one, and lets them meet.
 pub fn mixed_pair(earlier: &ComponentFactory, adjust: fn(&mut Config)) -> Result<(SimCluster<'_>, [SimNodeId; 2])> {
-    const AWAKE_MS: u64 = 10_000;
     let mut plan = SimPlan { folds: true, is_broker_ordered: true, awake_ms: AWAKE_MS, ..SimPlan::fault_free() };
     adjust(&mut plan.config);
-    let config = plan.config.clone();
+    let founder = Config { bootstrap_ms: 0, ..plan.config.clone() };
     let mut cluster = SimCluster::new(0, plan, earlier);
-    let older = cluster.start(Config { bootstrap_ms: 0, ..config.clone() }, 0)?;
+    let older = cluster.start(founder, 0)?;
     cluster.keep_awake(older, AWAKE_MS)?;
-    cluster.factory = &CoreFactory;
-    let newer = cluster.start(config, 0)?;
-    cluster.keep_awake(newer, AWAKE_MS)?;
-    cluster.run_for(3_000)?;
+    let newer = join(&mut cluster, &CoreFactory)?;
     Ok((cluster, [older, newer]))
+}
+
+/// Starts a further replica, and lets it bootstrap.
+pub fn join<'f>(cluster: &mut SimCluster<'f>, factory: &'f dyn InstanceFactory) -> Result<SimNodeId> {
+    cluster.factory = factory;
+    let id = cluster.start(cluster.plan.config.clone(), 0)?;
+    cluster.keep_awake(id, AWAKE_MS)?;
+    cluster.run_for(3_000)?;
+    Ok(id)
 }
