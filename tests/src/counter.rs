@@ -4,10 +4,14 @@
 //! and `timeout_ms`. The response is `{"value"}` or `{"error"}`.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
 
 use anyhow::Result;
 
 use crate::function::{FunctionCode, layer_directory};
+use crate::node::NodeProcess;
 
 /// The counter's path in the HTTP API.
 pub const PATH: &str = "/v1/data/gcounter/n";
@@ -42,4 +46,21 @@ impl CounterFunction {
             Self::Remote => python()?,
         })
     }
+}
+
+/// Runs `check` while a client increments the counter at `node` about 50 times a second.
+pub fn while_incrementing(node: &NodeProcess, check: impl FnOnce() -> Result<()>) -> Result<()> {
+    let (mut client, is_done) = (node.client()?, AtomicBool::new(false));
+    thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                client.send("POST", PATH, &[], br#"{"increment":1}"#)?;
+                thread::sleep(Duration::from_millis(20));
+            }
+            anyhow::Ok(())
+        });
+        let outcome = check();
+        is_done.store(true, Ordering::Relaxed);
+        writer.join().expect("writing does not panic").and(outcome)
+    })
 }

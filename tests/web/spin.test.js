@@ -152,5 +152,6 @@ test("the example reaches its private Dayfly", NEEDS_SPIN, async (t) => {
   const url = await realSpin.up(t, cwd, BROKER);
   for (const [index, path] of ["/", "/v1/status", "/", "/", "/"].entries())
     assert.equal(await (await fetch(url + path)).text(), `visit ${index + 1}\n`);
-  assert.equal((await fetch(url)).status, 429);
+  for (const headers of [{}, { "spin-client-addr": "192.0.2.1:1" }])
+    assert.equal((await fetch(url, { headers })).status, 429);
 });

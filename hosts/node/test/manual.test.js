@@ -2,7 +2,9 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
+import { once } from "node:events";
 import { mkdirSync, symlinkSync, writeFileSync } from "node:fs";
+import { request } from "node:http";
 import { test } from "node:test";
 import { Dayfly } from "dayfly-embedded";
 import Redis from "ioredis";
@@ -25,7 +27,7 @@ const cwd = scratchDirectory();
 mkdirSync(`${cwd}/node_modules`);
 symlinkSync(ROOT, `${cwd}/node_modules/dayfly-embedded`);
 symlinkSync(`${ROOT}/../../clients/js`, `${cwd}/node_modules/dayfly`);
-linkPackages(cwd, "express", "express-rate-limit", "express-session", "ioredis");
+linkPackages(cwd, "express", "express-rate-limit", "express-session", "hono", "@hono", "ioredis");
 
 function save(name, page) {
   // The broker log of a fixed cluster name would keep the data of earlier runs.
@@ -122,4 +124,23 @@ test("Moving data copies Redis, also twice", async (t) => {
   const tags = await db.orset("tags").read();
   assert.deepEqual(tags.value, ["red"]);
   assert.ok(tags.expiresAt > Date.now() && tags.expiresAt <= Date.now() + 500_000);
+});
+
+test("the Hono guide on Node limits each address, whatever header it sends", async (t) => {
+  const routes = blocks("docs/guides/hono.md")[0]
+    .replace(/^.*(cloudflare:workers|dayfly-embedded\/workers|"\/db\/\*").*\n/gm, "")
+    .replace(/^const db = .*/m, 'const db = await connect({ data: ":memory:" });');
+  const source = `import { serve } from "@hono/node-server";
+    import { connect } from "dayfly-embedded";
+    ${routes}
+    serve({ fetch: app.fetch, hostname: "127.0.0.1", port: 0 }, ({ port }) => console.log("http://127.0.0.1:" + port));`;
+  writeFileSync(`${cwd}/hono.mjs`, source);
+  const { url } = await start(t, process.execPath, ["hono.mjs"], { cwd, ready: /(http:\S+)\n/ });
+  const statuses = [];
+  for (const [index, localAddress] of ["127.0.0.1", "127.0.0.1", "127.0.0.1", "127.0.0.1", "127.0.0.2"].entries()) {
+    const options = { method: "POST", localAddress, agent: false, headers: { "cf-connecting-ip": `192.0.2.${index}` } };
+    const [response] = await once(request(`${url}/login/anna`, options).end(), "response");
+    statuses.push(response.resume().statusCode);
+  }
+  assert.deepEqual(statuses, [200, 200, 200, 429, 200]);
 });

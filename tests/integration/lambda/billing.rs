@@ -1,12 +1,8 @@
 //! Tests that an invocation ends long before its deadline, whatever the function's peers do.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::counter::PATH;
+use dayfly_tests::counter::while_incrementing;
 use dayfly_tests::function::SimulatedFunction;
 use dayfly_tests::node::{NodeProcess, fresh_cluster};
 
@@ -16,18 +12,9 @@ const MODES: [&[(&str, &str)]; 2] = [&[], &[("DAYFLY_LINGER", "quiet:1")]];
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn function_is_frozen_while_a_peer_keeps_writing() -> Result<()> {
-    let (cluster, is_done) = (fresh_cluster("billing"), AtomicBool::new(false));
-    let peer = NodeProcess::start(&cluster, "peer", &[])?;
-    let mut client = peer.client()?;
-    thread::scope(|scope| {
-        let writer = scope.spawn(|| {
-            while !is_done.load(Ordering::Relaxed) {
-                client.send("POST", PATH, &[], br#"{"increment":1}"#)?;
-                thread::sleep(Duration::from_millis(20));
-            }
-            anyhow::Ok(())
-        });
-        let outcome = MODES.iter().try_for_each(|mode| {
+    let cluster = fresh_cluster("billing");
+    while_incrementing(&NodeProcess::start(&cluster, "peer", &[])?, || {
+        MODES.iter().try_for_each(|mode| {
             let function = SimulatedFunction::start(&cluster, mode)?;
             for _ in 0..2 {
                 function.get("/v1/keys")?;
@@ -35,9 +22,7 @@ fn function_is_frozen_while_a_peer_keeps_writing() -> Result<()> {
                 function.await_frozen().with_context(|| format!("{mode:?}"))?;
             }
             function.kill()
-        });
-        is_done.store(true, Ordering::Relaxed);
-        writer.join().expect("writing does not panic").and(outcome)
+        })
     })
 }
 

@@ -13,6 +13,7 @@ use dayfly_conformance::http::TestResponse;
 use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory, with_retries};
+use dayfly_tests::counter::while_incrementing;
 use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use serde_json::{Value, json};
 
@@ -151,6 +152,19 @@ fn while_the_store_fails_no_read_reveals_an_unstored_write() -> Result<()> {
     await_that("the write is stored", || Ok(application.get(SHOWN)?.value().is_ok_and(|value| value == 2)))?;
     ensure!(deployment.recover(application)?.get(SHOWN)?.value()? == json!(2));
     Ok(())
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
+fn idle_instance_shuts_down_while_a_peer_keeps_writing() -> Result<()> {
+    on_each_platform(|deployment| {
+        let (node, application) = (deployment.node()?, deployment.start("10000")?);
+        while_incrementing(&node, || {
+            with_retries(|| application.post(SHOWN, &json!({"increment": 1})))?.value()?;
+            // An instance that the platform has to drop stays awake or dormant in the list.
+            await_that("the instance has left", || has_member(&node.client()?.get("/v1/members")?, "spin", "gone"))
+        })
+    })
 }
 
 /// The platform, cluster name and key-value store of one application.
