@@ -67,7 +67,9 @@ function hasWritten(/** @type {{state: string, definition: {write?: unknown}}} *
 async function restore(/** @type {Session} */ { db, changes }, /** @type {Status} */ status, /** @type {File} */ file) {
   const lines = await readLines(file).catch(failWith("Nothing was restored."));
   const { imported } = await db.import(lines, { replace: true, dryRun: true }).catch(failWith("Nothing was restored."));
-  const effect = "Each key in the file will equal the backup, and lose what was added since. Other keys stay.";
+  const effect =
+    "Each key in the file will equal the backup, and lose what was added since. " +
+    "Other keys stay, and so do those whose backup has expired.";
   if (!confirm(`Restore ${number(imported)} items from ${file.name}? ${effect}`)) return status.show("", "");
   await changes.submit(status, `Restore ${file.name}`, async () => {
     const incomplete = failWith("The restore is incomplete, and is safe to run again.");

@@ -1,7 +1,7 @@
 """Checks the SAM and Terraform templates for errors that their own validators miss.
 
 Finds undeclared names, unused declarations, and values that must match other files, without needing
-the AWS provider. Run by `cargo xtask test --ci`. Requires hcl2.
+the AWS provider. Run by `cargo xtask test --all`. Requires hcl2.
 """
 
 import json

@@ -1,6 +1,6 @@
 """Runs `sam package`, the first step of `sam deploy`, against an in-process S3 stub.
 
-Uses the options that the guides document. Run by `cargo xtask test --ci`. Requires the SAM CLI.
+Uses the options that the guides document. Run by `cargo xtask test --all`. Requires the SAM CLI.
 """
 
 import http.server

@@ -1,6 +1,7 @@
 // Outbound HTTP, for buckets, webhooks and identity providers' keys. It avoids `fetch`, which takes
 // neither a proxy nor certificate authorities, and which some frameworks replace with a caching
-// version.
+// version. The package undici would add about 100 ms to a cold start, and has no address ranges in
+// `NO_PROXY`.
 
 import { once } from "node:events";
 import { connect, isIP } from "node:net";

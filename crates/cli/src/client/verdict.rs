@@ -60,7 +60,7 @@ fn problems(status: &Value) -> Vec<String> {
         ));
     }
     if folding["waits_for"] == "member" {
-        all.push(format!("folding waits for {}, which is older or has hold-folding", text(&folding["member"])));
+        all.push(format!("folding waits for {}, which has hold-folding", text(&folding["member"])));
     }
     if let count @ 1.. = number(&status["triggers"]["failed"]) {
         all.push(format!("{} failed: see `dayfly trigger list`", counted(count, "trigger")));

@@ -253,7 +253,7 @@ fn success_requires_complete_replica_with_all_writes() {
 }
 
 #[test]
-fn bom_and_crlf_are_accepted_but_utf16_is_not() {
+fn bom_crlf_and_utf16_are_accepted() {
     let cluster = MockCluster::start();
     let lines = increments(3);
     for content in [
