@@ -88,7 +88,11 @@ for (const [name, platform, options] of [
       const id = await sessions.create({ user: "anna" });
       const first = (await db.status()).name;
       proxy.cut();
-      await eventually(async () => (await sleep(IDLE_MS), assert.notEqual((await db.status()).name, first)));
+      // From 4.1 on, Spin's idle time begins only once the replica has shut down.
+      for (let pauseMs = IDLE_MS; (await db.status()).name === first; pauseMs *= 2) {
+        assert.ok(pauseMs < TEST_TIMEOUT_MS / 2, "the idle instance keeps running");
+        await sleep(pauseMs);
+      }
       assert.deepEqual([await db.gcounter("visits").get(), await sessions.get(id)], [3, { user: "anna" }]);
       for (const remaining of [1, 0]) {
         assert.equal((await limiter.hit("anna")).remaining, remaining);

@@ -345,8 +345,10 @@ fn broker_outage_affects_writes_by_confirm_mode() -> Result<()> {
     settle(&[&by_both, &by_store], &[&node])?;
     let everything = json!(["before", "stored", "unconfirmed"]);
     ensure!(node.client()?.get("/v1/data/orset/k")?.value()? == everything);
-    ensure!(by_both.get("/v1/data/orset/k")?.value()? == everything);
-    ensure!(by_store.get("/v1/data/orset/k")?.value()? == everything);
+    // A read may reach a new instance, which has not caught up yet.
+    for application in [&by_both, &by_store] {
+        await_that("Spin has all writes", || Ok(application.get("/v1/data/orset/k")?.value()? == everything))?;
+    }
     add(&by_both, "after")?.value()?;
     by_both.kill()?;
     by_store.kill()?;
