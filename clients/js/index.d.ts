@@ -124,7 +124,8 @@ export interface Options extends Omit<ReadOptions, "signal"> {
   idempotency?: boolean;
   /**
    * Whether concurrent calls share a request. Default: true in browsers, and in Node unless the
-   * global `fetch` has been replaced. Edge runtimes never group calls.
+   * global `fetch` has been replaced. Elsewhere, only calls that wait for others on their key do.
+   * Edge runtimes never group calls.
    */
   grouping?: boolean;
   /**

@@ -146,7 +146,7 @@ class Retries:
                 return response
 
     def _return_to_queue(self, attempt: _Attempt, failure: Failure) -> Plan[Success | None]:
-        """Waits again after following earlier calls. Only a call that was not run may follow again."""
+        """Waits again after following earlier calls. It may follow again only if it was not run."""
         try:
             response = yield from self.await_turn(failure.was_queued)
         except Unavailable:
