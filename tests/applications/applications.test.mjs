@@ -80,7 +80,9 @@ test("next dev keeps its data in a directory", async (t) => {
   for (const before of [0, 2]) {
     await t.test(`after ${before} visits`, async (t) => {
       const args = ["node_modules/.bin/next", "dev", "--hostname", "127.0.0.1", "--port", String(await freePort())];
-      const { url } = await start(t, process.execPath, args, { cwd: project, env: ENV, ready: NEXT_READY });
+      // SIGKILL would leave its server process running.
+      const options = { cwd: project, env: ENV, ready: NEXT_READY, stop: "SIGINT" };
+      const { url } = await start(t, process.execPath, args, options);
       for (const count of [before + 1, before + 2]) {
         assert.equal(await send("POST", `${url}/visits`), count);
         assert.equal(await send("GET", `${url}/read`), count);
