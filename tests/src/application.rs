@@ -344,6 +344,18 @@ fn spin_up_command() -> Result<(Command, u16)> {
     Ok((command, port))
 }
 
+/// Repeats a request that was not applied, as the clients do. A new instance may still be loading
+/// the data or be unable to load a failing store, and the broker may lag.
+pub fn with_retries(send: impl Fn() -> Result<TestResponse>) -> Result<TestResponse> {
+    let mut last = None;
+    await_that("an instance applies the request", || {
+        let response = last.insert(send()?);
+        let is_unloaded = String::from_utf8_lossy(&response.body).contains("cannot load the state");
+        Ok(!is_unloaded && (response.status != 503 || !["not_yet", "busy"].contains(&&*response.code()?)))
+    })?;
+    last.context("no request was sent")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -355,16 +367,4 @@ mod tests {
         ensure!(broker_address("127.0.0.1:5690").is_err());
         Ok(())
     }
-}
-
-/// Repeats a request that was not applied, as the clients do. A new instance may still be loading
-/// the data or be unable to load a failing store, and the broker may lag.
-pub fn with_retries(send: impl Fn() -> Result<TestResponse>) -> Result<TestResponse> {
-    let mut last = None;
-    await_that("an instance applies the request", || {
-        let response = last.insert(send()?);
-        let is_unloaded = String::from_utf8_lossy(&response.body).contains("cannot load the state");
-        Ok(!is_unloaded && (response.status != 503 || !["not_yet", "busy"].contains(&&*response.code()?)))
-    })?;
-    last.context("no request was sent")
 }

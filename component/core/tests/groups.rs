@@ -94,8 +94,9 @@ fn random_read(rng: &mut Rng) -> Value {
     }
 }
 
-fn random_read_or_write(rng: &mut Rng) -> Value {
-    if below(rng, 2) == 0 { random_read(rng) } else { random_write(rng) }
+fn random_call(rng: &mut Rng, path: &str) -> Value {
+    let is_read = path == READS || (path == MIXED && below(rng, 2) == 0);
+    if is_read { random_read(rng) } else { random_write(rng) }
 }
 
 #[test]
@@ -104,10 +105,8 @@ fn grouped_and_single_calls_give_the_same_results() {
     for seed in 0..20 {
         let (mut rng, mut grouped, mut single) = (Rng::new(seed), start("a", seed), start("a", seed));
         for round in 0..16 {
-            let kinds: [(_, fn(&mut Rng) -> Value); 3] =
-                [(WRITES, random_write), (READS, random_read), (MIXED, random_read_or_write)];
-            let (at, (path, random_call)) = (round * 400, kinds[round as usize % 3]);
-            let calls = Vec::from_iter((0..=below(&mut rng, 30)).map(|_| random_call(&mut rng)));
+            let (at, path) = (round * 400, [WRITES, READS, MIXED][round as usize % 3]);
+            let calls = Vec::from_iter((0..=below(&mut rng, 30)).map(|_| random_call(&mut rng, path)));
             let (_, results) = send_group(&mut grouped, at, path, &calls);
             let (deferred, served): (Vec<_>, Vec<_>) = calls.iter().zip(&results).partition(|it| is_deferred(it.1));
             (grouped_count, deferred_count) = (grouped_count + served.len(), deferred_count + deferred.len());
