@@ -7,8 +7,8 @@
 
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
-import { rmSync } from "node:fs";
-import { readdir, rename, rm, symlink, writeFile } from "node:fs/promises";
+import { renameSync, rmSync, writeFileSync } from "node:fs";
+import { readdir, rm, symlink } from "node:fs/promises";
 import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -36,39 +36,41 @@ export function isUnsupported(/** @type {any} */ error) {
  * @typedef {object} LockOptions
  * @property {boolean} isShared Whether to admit other holders that share the lock too.
  * @property {AbortSignal} signal Ends the wait for another holder.
+ * @property {AbortSignal} released Releases the lock, and withdraws an attempt that is in progress.
  * @property {(conflict: string, waitedMs: number) => void} onConflict Called after each failed attempt.
  */
 
 /**
- * Locks a directory, and returns the function that unlocks it. Rejects if it stays in use or cannot
- * be locked.
+ * Locks a directory. Rejects if it stays in use or cannot be locked.
  * @param {string} directory
  * @param {LockOptions} options
- * @returns {Promise<() => void>}
  */
-export async function lockDirectory(directory, { isShared, signal, onConflict }) {
+export async function lockDirectory(directory, options) {
   const began = steadyMs();
   for (;;) {
-    const { unlock, holder } = await withShortPath(directory, (short) => announce(directory, short, isShared));
-    if (holder === undefined) return unlock;
-    unlock();
+    const holder = await withShortPath(directory, (short) => announce(directory, short, options));
+    if (holder === undefined) return;
     const conflict = `${directory} is in use by process ${holder}; stop it, or use a broker to run several processes`;
-    if (signal.aborted || steadyMs() - began >= PREDECESSOR_WAIT_MS) throw new Error(conflict);
-    onConflict(conflict, steadyMs() - began);
+    if (options.signal.aborted || steadyMs() - began >= PREDECESSOR_WAIT_MS) throw new Error(conflict);
+    options.onConflict(conflict, steadyMs() - began);
     await new Promise((resolve) => startTimer(() => resolve(undefined), Math.random() * PAUSE_MAX_MS));
   }
 }
 
 /**
- * Adds a socket to the directory, and looks for a conflicting holder.
+ * Adds a socket to the directory. If a holder conflicts with it, removes the socket again, and
+ * returns that holder's process id.
  * @param {string} directory
  * @param {string} short A path of the directory that is short enough for a socket.
- * @param {boolean} isShared
+ * @param {LockOptions} options
  */
-async function announce(directory, short, isShared) {
+async function announce(directory, short, { isShared, released }) {
+  released.throwIfAborted();
   const name = `.dayfly-${isShared ? "shared" : "sole"}-${process.pid}-${randomId()}`;
-  const server = await listen(short, name);
-  const unlock = () => {
+  // A failure to accept a connection does not affect the lock.
+  const server = createServer((socket) => socket.destroy()).on("error", () => {});
+  const withdraw = () => {
+    released.removeEventListener("abort", withdraw);
     server.close();
     try {
       rmSync(join(directory, name));
@@ -76,32 +78,35 @@ async function announce(directory, short, isShared) {
       // The next holder deletes the closed socket.
     }
   };
-  const holder = await findHolder(short, name, isShared).catch((error) => {
-    unlock();
+  released.addEventListener("abort", withdraw);
+  try {
+    await listen(server.unref(), short, name);
+    const holder = await findHolder(short, name, isShared);
+    if (holder !== undefined) withdraw();
+    return holder;
+  } catch (error) {
+    withdraw();
     throw error;
-  });
-  return { unlock, holder };
+  }
 }
 
 function socketPath(/** @type {string} */ directory, /** @type {string} */ name) {
   return IS_WINDOWS ? `\\\\.\\pipe\\${name}` : join(directory, name);
 }
 
-/** The name appears only once the socket listens, because replicas delete those that do not. */
-async function listen(/** @type {string} */ directory, /** @type {string} */ name) {
+/**
+ * The name appears only once the socket listens, because replicas delete those that do not. It
+ * appears in the same turn of the event loop, so that a release cannot come between the two steps.
+ * @param {import("node:net").Server} server
+ * @param {string} directory
+ * @param {string} name
+ */
+async function listen(server, directory, name) {
   const path = socketPath(directory, IS_WINDOWS ? name : `.dayfly-new-${randomId()}`);
-  const server = createServer((socket) => socket.destroy()).unref();
-  // A failure to accept a connection does not affect the lock.
-  server.on("error", () => {});
-  try {
-    // Without `exclusive`, a worker of `node:cluster` would have its primary process listen.
-    await once(server.listen({ path, exclusive: true, writableAll: !IS_WINDOWS }), "listening");
-    await (IS_WINDOWS ? writeFile(join(directory, name), "") : rename(path, join(directory, name)));
-    return server;
-  } catch (error) {
-    server.close();
-    throw error;
-  }
+  // Without `exclusive`, a worker of `node:cluster` would have its primary process listen.
+  await once(server.listen({ path, exclusive: true, writableAll: !IS_WINDOWS }), "listening");
+  if (IS_WINDOWS) writeFileSync(join(directory, name), "");
+  else renameSync(path, join(directory, name));
 }
 
 /**

@@ -28,8 +28,7 @@ export class DirectoryStore {
   #warn;
   /** @type {Promise<void> | undefined} */
   #prepared;
-  #unlock = () => {};
-  #isClosed = false;
+  #lock = new AbortController();
   #waiting = new AbortController();
   #hasLoggedWait = false;
 
@@ -50,9 +49,8 @@ export class DirectoryStore {
   }
 
   close() {
-    this.#isClosed = true;
     this.stopWaiting();
-    this.#unlock();
+    this.#lock.abort();
   }
 
   async list() {
@@ -110,9 +108,10 @@ export class DirectoryStore {
     const probe = KEY_PREFIX + randomUUID() + PARTIAL;
     await writeFile(join(this.#directory, probe), "probe").finally(() => this.delete(probe));
     try {
-      this.#unlock = await lockDirectory(this.#directory, {
+      await lockDirectory(this.#directory, {
         isShared: this.#isShared,
         signal: this.#waiting.signal,
+        released: this.#lock.signal,
         onConflict: (conflict, waitedMs) => this.#noteConflict(conflict, waitedMs),
       });
     } catch (/** @type {any} */ error) {
@@ -120,7 +119,6 @@ export class DirectoryStore {
       this.#warn(`cannot lock ${this.#directory}, so make sure that only this replica uses it: ${error.message}`);
     }
     this.conflict = undefined;
-    if (this.#isClosed) this.#unlock();
   }
 
   #noteConflict(/** @type {string} */ conflict, /** @type {number} */ waitedMs) {

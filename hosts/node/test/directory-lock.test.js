@@ -5,7 +5,9 @@ import { readdirSync, writeFileSync } from "node:fs";
 import { Server } from "node:net";
 import { createInterface } from "node:readline";
 import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
 import { connect } from "dayfly-embedded";
+import { DirectoryStore } from "../src/operations.js";
 import { newCluster, open, scratchDirectory } from "./databases.js";
 
 const inUse = (pid = process.pid) => ({ message: new RegExp(`in use by process ${pid};.*use a broker`) });
@@ -113,6 +115,19 @@ test("a start that is abandoned leaves no lock", async (t) => {
   const data = scratchDirectory();
   await assert.rejects(connect({ data, env: {}, deadlineMs: 1 }), { code: "timeout" });
   await open(t, { data });
+});
+
+test("a store that is closed during an attempt leaves no socket", async (t) => {
+  const data = scratchDirectory();
+  await open(t, { data });
+  const held = sockets(data);
+  const store = new DirectoryStore(data, false, () => {});
+  const listing = assert.rejects(store.list());
+  while (sockets(data).length === held.length) await setImmediate();
+  store.close();
+  assert.deepEqual(sockets(data), held);
+  await listing;
+  assert.deepEqual(sockets(data), held);
 });
 
 function failToListen(t, code) {
