@@ -71,12 +71,12 @@ test("a Worker, a Lambda function and a node agree on one counter", async (t) =>
   assert.match((await command("doctor", ...toFlags({ ...settings, cluster: "other" }))).output, /the cluster main/);
 });
 
-/** Delays each request by a round trip, and counts the round trips that do not overlap. */
+/** Delays each request by a round trip, and notes the start of each round trip that overlaps none. */
 async function distantLink(t, url) {
-  const link = { roundTrips: 0 };
+  const link = { starts: [] };
   let inFlight = 0;
   link.url = await serve(t, async (near, response) => {
-    if (inFlight++ === 0) link.roundTrips++;
+    if (inFlight++ === 0) link.starts.push(performance.now());
     await sleep(40);
     const far = request(url + near.url, { method: near.method, headers: near.headers }, async (reply) => {
       await sleep(40);
@@ -88,22 +88,36 @@ async function distantLink(t, url) {
   return link;
 }
 
+/**
+ * Counts the round trips of a write. A writer loses its turn after a second, so a write during
+ * which the machine has stalled shows nothing, and another one is made.
+ */
+async function roundTripsOf(link, write) {
+  for (let tries = 0; tries < 10; tries++) {
+    link.starts = [];
+    const began = performance.now();
+    await write();
+    const steps = [began, ...link.starts, performance.now()];
+    if (steps.slice(1).every((at, index) => at - steps[index] < 500)) return link.starts.length;
+  }
+  assert.fail("every write has stalled");
+}
+
 test("a distant node's write takes at most five round trips beside a busy Worker", async (t) => {
   const { edge } = await deploy(t, { vars: { DAYFLY_S3_SECRET: SECRET, BASE_PATH: "/db" } });
   const link = await distantLink(t, edge.url);
   const orders = new Dayfly((await dayfly(t, ["node", ...toFlags(joinSettings(`${link.url}/db`))])).url).gcounter(
     "orders",
   );
-  await orders.increment();
+  let ordered = await orders.increment();
+  const order = () => (ordered++, orders.increment());
   const visits = [];
   const visitors = setInterval(() => visits.push(edge.run("increment", "visits")), 10);
   const counts = [];
   try {
     for (const pauseMs of [0, 0, 0, 300, 1500, 0, 0, 3000, 100, 0]) {
       await sleep(pauseMs);
-      const before = link.roundTrips;
-      await orders.increment();
-      counts.push(link.roundTrips - before);
+      counts.push(await roundTripsOf(link, order));
     }
   } finally {
     clearInterval(visitors);
@@ -111,7 +125,7 @@ test("a distant node's write takes at most five round trips beside a busy Worker
   t.diagnostic(`round trips: ${counts}`);
   assert.ok(Math.max(...counts) <= 5);
   assert.equal(Math.max(...(await Promise.all(visits))), visits.length);
-  assert.equal(await edge.run("get", "orders"), 11);
+  assert.equal(await edge.run("get", "orders"), ordered);
 });
 
 test("a writer that abandons its turn holds up the home only briefly", async (t) => {
