@@ -88,7 +88,7 @@ pub fn may_be_stale(method: &str, path: &str, headers: &[(String, String)]) -> b
 /// Ends a short invocation, given the `/v1/status` of a replica that is awake.
 pub fn finish_invocation<H: Host>(driver: &mut Driver<H>, status: Option<&Value>, now: Now) {
     driver.sharing(status.is_some_and(is_sharing), now);
-    driver.finish_invocation(status.is_some_and(has_due_triggers), now);
+    driver.finish_invocation(status.is_some_and(|status| has_due_triggers(status) || is_log_half_full(status)), now);
 }
 
 /// Returns whether a `/v1/status` document shows work that no other replica may do.
@@ -98,6 +98,13 @@ pub fn has_urgent_work(status: &Value) -> bool {
 
 pub(crate) fn is_sharing(status: &Value) -> bool {
     status["repair"]["sharing"] == true
+}
+
+/// Writes are rejected when the log is three quarters full, so a snapshot can no longer be spread
+/// over invocations.
+fn is_log_half_full(status: &Value) -> bool {
+    let bytes = |field: &str| status["log"][field].as_u64().unwrap_or(0);
+    bytes("new_bytes") > bytes("bound_bytes") / 2
 }
 
 pub(crate) fn has_due_triggers(status: &Value) -> bool {

@@ -3,6 +3,7 @@
 
 mod due;
 mod handover;
+mod maintenance;
 mod outage;
 mod pipeline;
 mod polling;

@@ -6,16 +6,21 @@ use std::{fmt, thread};
 
 use anyhow::{Result, ensure};
 use dayfly_benches::BenchmarkArguments;
-use dayfly_conformance::http::TestRequest;
+use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_tests::counter::CounterFunction::{Layer, Npm};
 use dayfly_tests::counter::PATH;
 use dayfly_tests::function::{FunctionCode, url_event};
-use dayfly_tests::node::NodeProcess;
+use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use dayfly_tests::platform::{LambdaPlatform, LambdaPlatformSettings};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 const WRITES_PER_SECOND: [u32; 3] = [0, 6, 100];
+/// The database holds this many registers of this size.
+const REGISTERS: usize = 20;
+const REGISTER_BYTES: usize = 50_000;
+/// The number of requests after which the environments are counted.
+const BACK_TO_BACK: usize = 200;
 /// The time between a response and the same client's next request.
 const CLIENT_PAUSE: Duration = Duration::from_millis(10);
 /// The time for which an environment is frozen before each request whose bill is measured.
@@ -35,32 +40,73 @@ pub struct BusyBill {
 }
 
 pub fn measure(arguments: &BenchmarkArguments) -> Result<Vec<BusyBill>> {
-    let runs = if arguments.quick { 30 } else { 100 };
+    // A full run is long enough to include maintenance.
+    let runs = if arguments.quick { 30 } else { 600 };
     let get = url_event(&TestRequest { method: "GET".into(), path: PATH.into(), ..TestRequest::default() });
     let read = json!({"op": "read"});
+    let cases = [
+        ("function", FunctionCode::default(), &get, WritingPeer::Node),
+        ("layer", Layer.code()?, &read, WritingPeer::Node),
+        ("npm", Npm.code()?, &read, WritingPeer::Node),
+        ("no-node", FunctionCode::default(), &get, WritingPeer::Function),
+    ];
     let mut bills = Vec::new();
-    for (host, code, event) in
-        [("function", FunctionCode::default(), &get), ("layer", Layer.code()?, &read), ("npm", Npm.code()?, &read)]
-    {
+    for (host, code, event, peer) in cases {
         for rate in WRITES_PER_SECOND.into_iter().filter(|_| arguments.is_selected(&format!("lambda/busy/{host}"))) {
-            let (cluster, node) = crate::short::cluster()?;
+            let cluster = fresh_cluster("busy");
             let settings =
                 LambdaPlatformSettings { code: code.clone(), ..LambdaPlatformSettings::for_cluster(&cluster) };
             let platform = LambdaPlatform::start(settings);
-            bills.push(while_writing(&node, rate, || bill(host, rate, &platform, event, runs))?);
+            bills.push(while_writing(peer.start(&cluster)?, rate, || bill(host, rate, &platform, event, runs))?);
         }
     }
     Ok(bills)
 }
 
-fn while_writing<T>(node: &NodeProcess, rate: u32, work: impl FnOnce() -> Result<T>) -> Result<T> {
-    let (mut client, is_done) = (node.client()?, AtomicBool::new(rate == 0));
+/// The replica that takes the writes. Without a node, functions also write the log's snapshots.
+#[derive(Clone, Copy)]
+enum WritingPeer {
+    Node,
+    Function,
+}
+
+/// Sends a write, and keeps its replica running.
+type Post = Box<dyn Fn(&str, Value) -> Result<TestResponse> + Send>;
+
+impl WritingPeer {
+    fn start(self, cluster: &str) -> Result<Post> {
+        let post: Post = match self {
+            Self::Node => {
+                let node = NodeProcess::start(cluster, "node", &[])?;
+                node.await_ready()?;
+                Box::new(move |path, body| node.client()?.send("POST", path, &[], body.to_string().as_bytes()))
+            }
+            Self::Function => {
+                let platform = LambdaPlatform::start(LambdaPlatformSettings::for_cluster(cluster));
+                Box::new(move |path, body| {
+                    let (path, body) = (path.into(), body.to_string().into_bytes());
+                    platform.request(&TestRequest { method: "POST".into(), path, body, ..TestRequest::default() })
+                })
+            }
+        };
+        for number in 0..REGISTERS {
+            post(&format!("/v1/data/lwwregister/{number}"), json!({"set": "x".repeat(REGISTER_BYTES)}))?.value()?;
+        }
+        post(PATH, json!({"increment": 1}))?.value()?;
+        Ok(post)
+    }
+}
+
+fn while_writing<T>(post: Post, rate: u32, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    let is_done = &AtomicBool::new(false);
     thread::scope(|scope| {
-        let writer = scope.spawn(|| {
+        let writer = scope.spawn(move || {
             let mut next = Instant::now();
             while !is_done.load(Ordering::Relaxed) {
-                client.send("POST", PATH, &[], br#"{"increment":1}"#)?.value()?;
-                next += Duration::from_secs(1) / rate;
+                if rate > 0 {
+                    post(PATH, json!({"increment": 1}))?.value()?;
+                }
+                next += Duration::from_secs(1) / rate.max(1);
                 thread::sleep(next.saturating_duration_since(Instant::now()));
             }
             anyhow::Ok(())
@@ -90,7 +136,7 @@ fn bill(host: &'static str, rate: u32, platform: &LambdaPlatform, event: &Value,
         billed.push(billed_ms);
         beyond.push(billed_ms.saturating_sub(response_ms));
     }
-    for _ in 0..2 * runs {
+    for _ in 0..BACK_TO_BACK {
         invoke()?;
         thread::sleep(CLIENT_PAUSE);
     }

@@ -109,7 +109,7 @@ pub fn cold() -> Result<Vec<ColdInvocation>> {
 }
 
 /// Starts a cluster with one awake replica, in which the counter is 1.
-pub fn cluster() -> Result<(String, NodeProcess)> {
+fn cluster() -> Result<(String, NodeProcess)> {
     let cluster = fresh_cluster("short");
     let node = NodeProcess::start(&cluster, "node", &[])?;
     node.await_ready()?;

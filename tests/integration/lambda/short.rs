@@ -136,6 +136,36 @@ fn broker_log_outlives_every_environment() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
+fn functions_that_take_turns_write_a_snapshot_in_slices() -> Result<()> {
+    const KEYS: u64 = 30;
+    let cluster = fresh_cluster("short");
+    let functions = [SimulatedFunction::start(&cluster, &[])?, SimulatedFunction::start(&cluster, &[])?];
+    let path = |write: u64| format!("/v1/data/lwwregister/{}", write % KEYS);
+    let value = |write: u64| json!([write, "x".repeat(50_000)]);
+    let mut writes = 0;
+    // The first snapshots are due while the state is small.
+    let mut earlier_snapshot = None;
+    loop {
+        let function = &functions[writes as usize % 2];
+        function.post(&path(writes), &json!({"set": value(writes)}))?.value()?;
+        let log = function.get("/v1/status")?.json()?["log"].take();
+        function.await_frozen()?;
+        writes += 1;
+        if writes >= KEYS && *earlier_snapshot.get_or_insert_with(|| log["snapshot"].clone()) != log["snapshot"] {
+            break;
+        }
+        ensure!(writes < 40 * KEYS, "no snapshot was finished: {log}");
+    }
+    functions.into_iter().try_for_each(SimulatedFunction::kill)?;
+    let later = SimulatedFunction::start(&cluster, &[])?;
+    for write in writes - KEYS..writes {
+        assert_eq!(later.get(&path(write))?.value()?, value(write));
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn trigger_fires_in_the_invocation_that_reaches_its_threshold() -> Result<()> {
     let variables = [("DAYFLY_LINGER", "confirmed"), ("DAYFLY_MAX_STALENESS_MS", "600000")];
     let function = SimulatedFunction::start(&fresh_cluster("short"), &variables)?;

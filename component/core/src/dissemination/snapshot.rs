@@ -81,9 +81,7 @@ pub struct BrokerLog {
 /// The progress of a snapshot that this replica is writing.
 #[derive(Debug)]
 struct SnapshotProgress {
-    /// The number of the received message that requested the snapshot, or `None` if there was no
-    /// request, or a freeze has returned it to the broker.
-    message: Option<u64>,
+    request: SnapshotRequest,
     began: Timestamp,
     /// Whether the log has been replayed since the snapshot was requested, so that the local state
     /// includes every logged write.
@@ -93,11 +91,38 @@ struct SnapshotProgress {
     covered_bytes: u64,
     /// The log space that the snapshot's pieces take, including resent ones.
     written_bytes: u64,
+    /// The part of `written_bytes` that the gossiped growth already includes.
+    counted_bytes: u64,
     rest: DotRanges,
     /// The dot range of each piece that the broker has not confirmed yet.
     unsettled: BTreeMap<FrameId, DotRange>,
     /// The earliest time for the next piece, used to back off after a failed publish.
     not_before: Timestamp,
+}
+
+/// The request for which a snapshot is being written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SnapshotRequest {
+    /// The replica began the snapshot by itself.
+    Absent,
+    /// The replica holds the received message with this number.
+    Held(u64),
+    /// A freeze has returned the request to the broker. Several short-lived replicas may each have
+    /// begun a snapshot for it, so only the one that holds the request writes.
+    Returned,
+}
+
+impl SnapshotProgress {
+    fn can_send_piece(&self) -> bool {
+        self.has_read && self.request != SnapshotRequest::Returned && self.unsettled.len() < UNSETTLED_MAX
+    }
+
+    fn message(&self) -> Option<u64> {
+        match self.request {
+            SnapshotRequest::Held(message) => Some(message),
+            SnapshotRequest::Absent | SnapshotRequest::Returned => None,
+        }
+    }
 }
 
 impl BrokerLog {
@@ -142,7 +167,7 @@ impl BrokerLog {
         self.is_used_by_peers |= mark != LogGrowth::default();
         if self.bound_bytes > 0 {
             // The peer has taken over a snapshot that a freeze interrupted here.
-            self.writing.take_if(|writing| writing.message.is_none() && mark.snapshot > self.mark.snapshot);
+            self.writing.take_if(|writing| writing.message().is_none() && mark.snapshot > self.mark.snapshot);
             self.mark = self.mark.max(mark);
         }
     }
@@ -202,18 +227,20 @@ impl BrokerLog {
 
     /// Returns when [`Self::poll_request`] or [`Self::next_piece`] next has work to do.
     pub fn due(&self) -> Option<Timestamp> {
-        let can_continue = |writing: &SnapshotProgress| {
-            writing.has_read && writing.unsettled.len() < UNSETTLED_MAX && !writing.rest.is_empty()
-        };
-        match &self.writing {
-            Some(writing) => can_continue(writing).then_some(writing.not_before),
+        match self.running_snapshot() {
+            Some(writing) => (writing.can_send_piece() && !writing.rest.is_empty()).then_some(writing.not_before),
             None => self.is_due().then_some(self.request_at.unwrap_or(Timestamp(0))),
         }
     }
 
+    /// Returns the unfinished snapshot, unless it waits for its request.
+    fn running_snapshot(&self) -> Option<&SnapshotProgress> {
+        self.writing.as_ref().filter(|writing| writing.request != SnapshotRequest::Returned)
+    }
+
     /// Returns whether to request a snapshot from the combiner now, and schedules the next request.
     pub fn poll_request(&mut self, turn: &mut Turn<'_>) -> bool {
-        if !self.is_due() || self.writing.is_some() {
+        if !self.is_due() || self.running_snapshot().is_some() {
             (self.request_at, self.has_requested) = (None, false);
             return false;
         }
@@ -242,16 +269,18 @@ impl BrokerLog {
 
     /// Starts a snapshot if one is due. `message` is the number of the received request, if any.
     pub fn begin(&mut self, message: Option<u64>, now: Timestamp) {
+        let request = message.map_or(SnapshotRequest::Absent, SnapshotRequest::Held);
         if let Some(writing) = &mut self.writing {
-            writing.message = writing.message.or(message);
+            writing.request = writing.message().map_or(request, SnapshotRequest::Held);
         } else if self.is_due() && self.declines_until <= now {
             self.replayed_bytes = 0;
             self.writing = Some(SnapshotProgress {
-                message,
+                request,
                 began: now,
                 has_read: false,
                 covered_bytes: self.mark.bytes,
                 written_bytes: 0,
+                counted_bytes: 0,
                 rest: DotRanges::all(),
                 unsettled: BTreeMap::new(),
                 not_before: now,
@@ -285,10 +314,18 @@ impl BrokerLog {
     }
 
     /// Releases the snapshot request before a freeze, so that another replica can take over. The
-    /// pieces sent so far stay valid, and this replica continues after them unless one does.
-    pub fn pause(&mut self) {
+    /// pieces sent so far stay valid, and this replica continues after them if the request returns.
+    pub fn pause(&mut self, now: Timestamp) {
         self.writing.take_if(|writing| !writing.has_read);
-        self.writing.iter_mut().for_each(|writing| writing.message = None);
+        let Some(writing) = &mut self.writing else { return };
+        if writing.message().is_some() {
+            writing.request = SnapshotRequest::Returned;
+            // The broker still has the request, so it need not be repeated at once.
+            (self.request_at, self.has_requested) = (Some(now.plus_ms(REQUEST_RETRY_MS)), true);
+        }
+        // The snapshot may never be finished, but its pieces take space in the log.
+        self.mark.bytes += writing.written_bytes - writing.counted_bytes;
+        writing.counted_bytes = writing.written_bytes;
     }
 
     /// Returns whether this replica has an unfinished snapshot.
@@ -305,15 +342,12 @@ impl BrokerLog {
     /// must stay unacknowledged until the snapshot is complete, so that the broker redelivers it if
     /// this replica dies.
     pub fn first_message(&self) -> Option<u64> {
-        self.writing.as_ref()?.message
+        self.writing.as_ref()?.message()
     }
 
     /// Returns the next snapshot piece to send, or `None` if there is none or it has to wait.
     pub fn next_piece(&mut self, store: &Store, fill_bytes: usize, now: Timestamp) -> Option<StatePiece> {
-        let has_room = |writing: &&mut SnapshotProgress| {
-            writing.has_read && writing.unsettled.len() < UNSETTLED_MAX && writing.not_before <= now
-        };
-        let writing = self.writing.as_mut().filter(has_room)?;
+        let writing = self.writing.as_mut().filter(|writing| writing.can_send_piece() && writing.not_before <= now)?;
         let range = writing.rest.iter().next_back()?;
         let piece = store.walk_down(range, None, fill_bytes).next()?;
         writing.rest.remove(piece.covers);
@@ -349,7 +383,7 @@ impl BrokerLog {
             return false;
         }
         let own_bytes = writing.written_bytes.min(self.bound_bytes / SNAPSHOT_DIVISOR);
-        let bytes = self.mark.bytes.saturating_sub(writing.covered_bytes) + own_bytes;
+        let bytes = self.mark.bytes.saturating_sub(writing.covered_bytes + writing.counted_bytes) + own_bytes;
         // Make the snapshot id exceed all earlier ones, even if clocks differ.
         self.mark = LogGrowth { snapshot: writing.began.0.max(self.mark.snapshot + 1), bytes };
         self.writing = None;
@@ -519,13 +553,35 @@ mod tests {
         log.begin(Some(1), Timestamp(0));
         log.end_replay();
         let first = log.next_piece(&store, 4_096, Timestamp(0)).expect("there is room").covers;
-        log.pause();
+        log.pause(Timestamp(0));
         assert_eq!(log.first_message(), None);
+        assert!(log.next_piece(&store, 4_096, Timestamp(0)).is_none(), "a peer may hold the request");
+        log.begin(Some(2), Timestamp(0));
         assert!(log.next_piece(&store, 4_096, Timestamp(0)).is_some_and(|piece| piece.covers != first));
         log.end_replay();
         assert!(log.next_piece(&store, 4_096, Timestamp(0)).is_some_and(|piece| piece.covers == first));
+        log.pause(Timestamp(0));
         log.merge(LogGrowth { snapshot: 5, bytes: 0 });
         assert!(!log.is_writing());
+    }
+
+    #[test]
+    fn paused_snapshot_counts_its_pieces_once_and_repeats_a_lost_request() {
+        let (store, mut log) = (state(), BrokerLog::new(BOUND));
+        log.grow(DUE + 1);
+        let before = log.mark().bytes;
+        log.begin(Some(1), Timestamp(0));
+        log.end_replay();
+        let piece = log.next_piece(&store, usize::MAX, Timestamp(0)).expect("there is room");
+        log.sent(FrameId(1), 1_000, piece.covers);
+        for _ in 0..2 {
+            log.pause(Timestamp(0));
+            assert_eq!(log.mark().bytes, before + 1_000 + MESSAGE_BYTES);
+        }
+        assert!(!at(REQUEST_RETRY_MS - 1, |turn| log.poll_request(turn)));
+        assert!(at(REQUEST_RETRY_MS, |turn| log.poll_request(turn)));
+        assert!(log.settle(Receipt { id: FrameId(1), verdict: PublishOutcome::Confirmed }, Timestamp(0)));
+        assert_eq!(log.mark().bytes, 1_000 + MESSAGE_BYTES);
     }
 
     #[test]

@@ -158,7 +158,7 @@ impl Replica {
             self.node.log.hasten_request(turn.now);
             self.request_snapshot_if_due(turn);
         }
-        self.node.log.pause();
+        self.node.log.pause(turn.now);
     }
 
     fn request_snapshot_if_due(&mut self, turn: &mut Turn<'_>) {

@@ -1,11 +1,14 @@
 //! Short invocations: the replica suspends as soon as an invocation's writes are confirmed, and may
 //! serve reads without waking while its state is recent enough.
 //!
-//! Repair, triggers and log snapshots run on timers that outlast such an invocation. The replica
-//! therefore stays awake for *maintenance* when it has a reason to, and occasionally without one.
+//! The replica stays awake for *urgent work*, such as a bootstrap or a trigger, until that is done.
+//! Other work is [`Maintenance`], to which an invocation gives only a short slice.
 
 use std::time::Duration;
 
+use dayfly_amqp::LogCursor;
+
+use super::maintenance::{LogRead, Maintenance};
 use super::{Driver, DriverPhase, Recency};
 use crate::host::{Host, Now};
 use crate::task::Action;
@@ -15,15 +18,9 @@ const BACKLOG_MAX: Duration = Duration::from_secs(5);
 /// The broker's count of the backlog includes expired messages. The backlog therefore also ends
 /// when a broker that confirms frames has delivered nothing for this long.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(250);
-/// Routine maintenance is due after this many wakes, if this much time has passed too.
-const MAINTENANCE_AFTER: (u32, Duration) = (250, Duration::from_secs(60));
-/// Routine maintenance is due after this long, however rarely the replica wakes.
-const MAINTENANCE_INTERVAL_MAX: Duration = Duration::from_secs(1_800);
 /// The replica sends its state digest 250 ms after it wakes, and peers get as long to react.
-const MAINTENANCE_MIN: Duration = Duration::from_millis(500);
-/// Time limit of routine maintenance, since a replica in a busy cluster may never be quiet.
-const ROUTINE_MAX: Duration = Duration::from_secs(2);
-/// Time limit for known work after one invocation. It is enough for a webhook call.
+const SETTLED_AFTER: Duration = Duration::from_millis(500);
+/// Time limit for urgent work after one invocation. It is enough for a webhook call.
 const URGENT_MAX: Duration = Duration::from_secs(15);
 /// How often a replica that stays awake to share its data checks whether it still must.
 const SHARING_CHECK: Duration = Duration::from_millis(50);
@@ -60,9 +57,13 @@ pub(super) struct ShortState {
     may_have_gap: bool,
     /// The replica has every message that reached its inbox before this time.
     synced_at: Option<Duration>,
-    /// The number of wakes since the last maintenance, and the time of that maintenance.
-    maintained: (u32, Duration),
-    /// Whether there is work that cannot wait for routine maintenance.
+    maintenance: Maintenance,
+    /// Whether the current suspend follows a slice of maintenance, and interrupts no read of the
+    /// log. The component then shows at the freeze whether work is left.
+    may_finish_maintenance: bool,
+    /// How far the log had been read at the end of the last slice.
+    log_cursor: LogCursor,
+    /// Whether there is work that cannot be spread over several invocations.
     has_urgent_work: bool,
     /// When to read the status again, while a peer fetches data that only this replica has.
     sharing_check_at: Option<Duration>,
@@ -84,15 +85,15 @@ impl ShortState {
         self.connecting_at = now.wall;
     }
 
-    /// `backlog` is `None` for a replica without an inbox, which needs no routine maintenance.
+    /// `backlog` is `None` for a replica without an inbox, which needs no maintenance.
     pub(super) fn note_linked(&mut self, backlog: Option<usize>, now: Now) {
         let Some(remaining) = backlog else {
-            (self.linked_at, self.maintained) = (now.wall, (0, now.wall));
+            (self.linked_at, self.maintenance) = (now.wall, Maintenance::finished(now.wall));
             return;
         };
         self.may_have_gap |= now.wall.saturating_sub(self.linked_at) >= self.policy.retention;
         (self.linked_at, self.consumes_anyone) = (now.wall, false);
-        self.maintained.0 = self.maintained.0.saturating_add(1);
+        self.maintenance.note_wake();
         self.backlog = Some(InboxBacklog { remaining, received_bytes: 0, progress_at: now.wall });
     }
 
@@ -146,9 +147,31 @@ impl ShortState {
         self.linked_at + BACKLOG_MAX.min(self.deadline.saturating_sub(self.linked_at) / 2)
     }
 
-    fn is_maintenance_due(&self, at: Duration) -> bool {
-        let (wakes, elapsed) = (self.maintained.0, at.saturating_sub(self.maintained.1));
-        (wakes >= MAINTENANCE_AFTER.0 && elapsed >= MAINTENANCE_AFTER.1) || elapsed >= MAINTENANCE_INTERVAL_MAX
+    /// Ends the time after an invocation. `log_cursor` is given if that interrupts a read of the log.
+    fn end_stay(&mut self, finished_at: Duration, log_cursor: Option<LogCursor>, now: Now) {
+        if now.wall >= finished_at + SETTLED_AFTER {
+            // The work ran out of time. Do not repeat it after every invocation.
+            (self.has_urgent_work, self.may_have_gap) = (false, false);
+            if log_cursor.is_none() {
+                self.maintenance = Maintenance::finished(now.wall);
+            }
+        }
+        if self.maintenance.slice(finished_at).is_some() {
+            let read = match log_cursor {
+                None => LogRead::Idle,
+                Some(cursor) if std::mem::replace(&mut self.log_cursor, cursor) == cursor => LogRead::Stalled,
+                Some(_) => LogRead::Advanced,
+            };
+            self.maintenance.note_slice(read, now.wall);
+            self.may_finish_maintenance = read == LogRead::Idle;
+        }
+    }
+
+    /// `is_quiet` is whether the suspended component has no unfinished work.
+    pub(super) fn note_frozen(&mut self, is_quiet: bool, now: Now) {
+        if std::mem::take(&mut self.may_finish_maintenance) && is_quiet {
+            (self.maintenance, self.needs_save) = (Maintenance::finished(now.wall), true);
+        }
     }
 }
 
@@ -168,7 +191,9 @@ impl<H: Host> Driver<H> {
             backlog: None,
             may_have_gap: false,
             synced_at: None,
-            maintained: (0, now.wall),
+            maintenance: Maintenance::finished(now.wall),
+            may_finish_maintenance: false,
+            log_cursor: LogCursor::default(),
             has_urgent_work: false,
             sharing_check_at: None,
             needs_save: true,
@@ -181,13 +206,13 @@ impl<H: Host> Driver<H> {
         self.short.is_some()
     }
 
-    /// Ends a short invocation. The replica suspends now, or after its bootstrap or maintenance.
+    /// Ends a short invocation. The replica suspends now, or after urgent work or maintenance.
     /// The host may let the process freeze once the replica is frozen and disconnected.
-    pub fn finish_invocation(&mut self, has_due_triggers: bool, now: Now) {
-        let can_fire = self.is_awake() && self.store().is_none_or(|store| store.write_rejection.is_none());
+    pub fn finish_invocation(&mut self, has_urgent_work: bool, now: Now) {
+        let can_write = self.is_awake() && self.store().is_none_or(|store| store.write_rejection.is_none());
         let Some(short) = &mut self.short else { return };
         short.close(now);
-        short.has_urgent_work |= has_due_triggers && can_fire;
+        short.has_urgent_work |= has_urgent_work && can_write;
     }
 
     /// Reports `repair.sharing` of the replica's status, which postpones the suspend. Call this
@@ -268,8 +293,7 @@ impl<H: Host> Driver<H> {
         let (is_awake, is_linked) = (self.is_awake(), self.is_linked());
         let Some(short) = self.short.as_mut().filter(|_| is_linked) else { return };
         // Accepting a bootstrap request just before a freeze would stall the new replica.
-        let stays =
-            short.consumes_anyone || self.held_until > now.wall || now.wall >= short.linked_at + MAINTENANCE_MIN;
+        let stays = short.consumes_anyone || self.held_until > now.wall || now.wall >= short.linked_at + SETTLED_AFTER;
         let consumes = is_awake && self.serves_anyone && stays;
         if std::mem::replace(&mut short.consumes_anyone, consumes) != consumes {
             self.actions.push_back(Action::ServeAnyone(consumes));
@@ -279,15 +303,18 @@ impl<H: Host> Driver<H> {
         }
         let is_confirmed = self.frames.are_settled();
         short.backlog.take_if(|it| it.remaining == 0 || (is_confirmed && now.wall >= it.progress_at + BACKLOG_PAUSE));
-        short.has_urgent_work |= self.is_calling || (self.wants_log && self.serves_anyone);
+        short.has_urgent_work |= self.is_calling;
+        if self.wants_log && self.serves_anyone {
+            short.maintenance.begin_round();
+        }
         // A trigger's action is a write that no request made.
         short.needs_save |= short.has_urgent_work;
         if short.backlog.is_some() {
             return;
         }
-        if self.is_quiet && !self.is_calling && !self.wants_log && now.wall >= short.linked_at + MAINTENANCE_MIN {
-            (short.maintained, short.has_urgent_work, short.may_have_gap) = ((0, now.wall), false, false);
-            short.needs_save = true;
+        if self.is_quiet && !self.is_calling && !self.wants_log && now.wall >= short.linked_at + SETTLED_AFTER {
+            (short.maintenance, short.needs_save) = (Maintenance::finished(now.wall), true);
+            (short.has_urgent_work, short.may_have_gap) = (false, false);
         }
         if self.serves_anyone && !short.may_have_gap {
             short.synced_at = Some(short.connecting_at);
@@ -300,9 +327,8 @@ impl<H: Host> Driver<H> {
         let is_over = self.is_awake() && self.suspend_at().is_some_and(|at| at <= now.wall);
         let is_linked = self.is_linked();
         let Some(short) = self.short.as_mut().filter(|_| is_over) else { return false };
-        if is_linked && short.finished_at.is_some_and(|at| now.wall >= at + MAINTENANCE_MIN) {
-            // Maintenance ran out of time. Do not repeat it after every invocation.
-            (short.maintained, short.has_urgent_work, short.may_have_gap) = ((0, now.wall), false, false);
+        if let Some(finished_at) = short.finished_at.filter(|_| is_linked) {
+            short.end_stay(finished_at, self.wants_log.then_some(self.log.cursor), now);
         }
         let left = short.deadline.saturating_sub(now.wall);
         self.begin_drain(false, FLUSH_TIMEOUT.min(left), now);
@@ -318,10 +344,8 @@ impl<H: Host> Driver<H> {
             Duration::ZERO
         } else if !self.is_current() || is_urgent {
             finished_at + URGENT_MAX
-        } else if short.is_maintenance_due(finished_at) {
-            finished_at + ROUTINE_MAX
         } else {
-            Duration::ZERO
+            short.maintenance.slice(finished_at).map_or(Duration::ZERO, |slice| finished_at + slice)
         };
         Some(at.min(short.deadline.saturating_sub(self.policy.lease.freeze_margin())).max(self.held_until))
     }
@@ -335,7 +359,7 @@ impl<H: Host> Driver<H> {
             short.sharing_check_at,
             pause.map(|backlog| backlog.progress_at + BACKLOG_PAUSE),
             self.awaits_backlog(now).then(|| short.backlog_deadline()),
-            Some(short.linked_at + MAINTENANCE_MIN).filter(|at| *at > now.wall),
+            Some(short.linked_at + SETTLED_AFTER).filter(|at| *at > now.wall),
         ];
         times.into_iter().flatten().min().map(|at| now.steady + at.saturating_sub(now.wall))
     }

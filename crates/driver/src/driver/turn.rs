@@ -420,6 +420,9 @@ impl<H: Host> Driver<H> {
                     return More(Task::SaveAll);
                 }
                 self.phase = if drain.leaves { DriverPhase::Gone } else { DriverPhase::Frozen };
+                if let Some(short) = &mut self.short {
+                    short.note_frozen(self.is_quiet, now);
+                }
                 self.end_awake_period();
                 Restart
             }

@@ -43,6 +43,23 @@ impl Rig {
         self.turn()
     }
 
+    /// Makes a read after a freeze, and returns how long the replica stays awake after it.
+    /// `is_done` is whether the component then has no work left.
+    fn stay_ms(&mut self, frozen_ms: u64, is_done: bool) -> u64 {
+        self.advance(frozen_ms);
+        self.effects.quiet = false;
+        self.invoke_read();
+        self.attach(0);
+        let finished_ms = self.now_ms;
+        self.effects.quiet = is_done;
+        self.driver.finish_invocation(false, self.now());
+        self.turn();
+        while !self.driver.is_frozen() {
+            self.advance(10);
+        }
+        self.now_ms - finished_ms
+    }
+
     fn deliver_after(&mut self, ms: u64, body: &'static str) -> Vec<String> {
         self.now_ms += ms;
         self.driver.delivered(Source::Inbox, self.now_ms, body, self.now());
@@ -149,20 +166,29 @@ fn due_trigger_delays_the_suspend_until_the_replica_is_quiet() {
 }
 
 #[test]
-fn routine_maintenance_is_rare_and_bounded() {
+fn maintenance_takes_one_slice_unless_work_is_left() {
     let mut rig = Rig::short(None);
-    let mut maintained = 0;
-    for _ in 0..1_000 {
-        rig.advance(1_000);
-        rig.invoke_read();
-        rig.attach(0);
-        if rig.finish(false).is_empty() {
-            maintained += 1;
-            rig.advance(2_000);
-        }
-        assert!(rig.driver.is_frozen());
-    }
-    assert_eq!(maintained, 4);
+    let stays: Vec<u64> = (0..1_000).map(|_| rig.stay_ms(1_000, true)).filter(|ms| *ms > 0).collect();
+    assert_eq!(stays, [30; 4]);
+}
+
+#[test]
+fn work_that_slices_do_not_finish_gets_one_long_slice_after_half_an_hour() {
+    let mut rig = Rig::short(None);
+    let stays: Vec<u64> = (0..2_400).map(|_| rig.stay_ms(1_000, false)).collect();
+    let count = |ms: u64| stays.iter().filter(|stay| **stay == ms).count();
+    assert!(stays[..2_000].iter().all(|ms| *ms <= 30));
+    assert_eq!((count(2_000), count(0) + count(30)), (1, stays.len() - 1));
+    assert!((64..stays.len() / 4).contains(&count(30)), "{} slices", count(30));
+}
+
+#[test]
+fn slices_grow_until_the_log_can_be_read() {
+    let mut rig = Rig::short(None);
+    rig.effects.replay = true;
+    assert_eq!([(); 3].map(|()| rig.stay_ms(1_000, true)), [30, 60, 120]);
+    rig.effects.replay = false;
+    assert_eq!([false, true, true].map(|is_done| rig.stay_ms(1_000, is_done)), [240, 30, 0]);
 }
 
 #[test]
