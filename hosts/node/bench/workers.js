@@ -27,6 +27,7 @@ async function timed(action) {
 
 async function compareCalls() {
   const { edge } = await deploy(context);
+  edge.connection = "keep-alive";
   await awaitLocalReads(edge);
   const rows = {};
   // The first round warms up.
@@ -57,6 +58,7 @@ async function measureDistance() {
 
 async function compareBatches() {
   const { edge } = await deploy(context);
+  edge.connection = "keep-alive";
   const [callers, batches, size] = [8, 50 * SHARE, 100];
   // The first round warms up.
   for (const action of ["plainMany", "incrementMany", "plainMany", "incrementMany"]) {

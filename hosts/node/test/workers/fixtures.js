@@ -41,8 +41,7 @@ export async function memoryMeter(t, { home, output }) {
   socket.send(JSON.stringify({ id: 0, method: "Runtime.enable" }));
   const contextId = JSON.parse((await once(socket, "message"))[0]).params.context.id;
   return async () => {
-    // After long work, workerd may close a connection as idle although a request has arrived on it.
-    const wasm = await eventually(() => home.run("wasmBytes"));
+    const wasm = await home.run("wasmBytes");
     const messages = on(socket, "message");
     // Cloudflare collects garbage before it enforces the limit.
     socket.send(JSON.stringify({ id: 1, method: "Runtime.evaluate", params: { contextId, expression: "gc(), gc()" } }));

@@ -49,6 +49,9 @@ export async function deploy(t, options = {}) {
 }
 
 class Isolate {
+  /** After long work, workerd may close a connection as idle although a request has arrived on it. */
+  connection = "close";
+
   constructor(url) {
     this.url = url;
   }
@@ -59,7 +62,8 @@ class Isolate {
   }
 
   async runUntil(signal, action, ...args) {
-    const response = await fetch(`${this.url}/run/${action}`, { method: "POST", body: JSON.stringify(args), signal });
+    const request = { method: "POST", headers: { connection: this.connection }, body: JSON.stringify(args), signal };
+    const response = await fetch(`${this.url}/run/${action}`, request);
     const text = await response.text();
     assert.equal(response.status, 200, text);
     return JSON.parse(text);
