@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-/// The time that one invocation gives to a round.
+/// The time that one invocation spends on a round.
 const SLICE: Duration = Duration::from_millis(30);
 /// A round ends after this many slices, since a replica in a busy cluster may always have work.
 const SLICES_MAX: u32 = 64;
@@ -19,16 +19,6 @@ const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(1_800);
 const UNFINISHED_MAX: Duration = Duration::from_secs(1_800);
 const LONG_SLICE: Duration = Duration::from_secs(2);
 
-/// What a slice has done to the read of the broker log, with which a snapshot begins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LogRead {
-    /// No read was interrupted.
-    Idle,
-    Advanced,
-    /// Opening the log takes several round trips, which a slow broker did not finish.
-    Stalled,
-}
-
 /// The schedule of maintenance. Times are on the wall clock.
 #[derive(Debug)]
 pub(super) struct Maintenance {
@@ -38,8 +28,6 @@ pub(super) struct Maintenance {
     wakes: u32,
     /// The slices that the current round has used, or `None` between rounds.
     slices: Option<u32>,
-    /// The length of the next slice.
-    length: Duration,
     /// When the first slice ended after which the replica has always had work left.
     unfinished_since: Option<Duration>,
 }
@@ -47,7 +35,7 @@ pub(super) struct Maintenance {
 impl Maintenance {
     /// Returns the schedule of a replica that has no work left at `now`.
     pub(super) fn finished(now: Duration) -> Self {
-        Self { ended_at: now, wakes: 0, slices: None, length: SLICE, unfinished_since: None }
+        Self { ended_at: now, wakes: 0, slices: None, unfinished_since: None }
     }
 
     pub(super) fn note_wake(&mut self) {
@@ -64,19 +52,13 @@ impl Maintenance {
         let elapsed = at.saturating_sub(self.ended_at);
         let is_due = (self.wakes >= ROUND_AFTER.0 && elapsed >= ROUND_AFTER.1) || elapsed >= ROUND_INTERVAL_MAX;
         let is_stuck = self.unfinished_since.is_some_and(|since| at >= since + UNFINISHED_MAX);
-        (is_due || self.slices.is_some()).then_some(if is_stuck { LONG_SLICE } else { self.length })
+        (is_due || self.slices.is_some()).then_some(if is_stuck { LONG_SLICE } else { SLICE })
     }
 
     /// Records a slice, whose work counts as unfinished until the schedule is replaced.
-    pub(super) fn note_slice(&mut self, read: LogRead, now: Duration) {
+    pub(super) fn note_slice(&mut self, now: Duration) {
         self.unfinished_since.get_or_insert(now);
         self.slices = Some(self.slices.unwrap_or(0) + 1).filter(|slices| *slices < SLICES_MAX);
         (self.ended_at, self.wakes) = (now, 0);
-        // A read that outlasts a whole round may be slower than the log's growth.
-        self.length = match read {
-            LogRead::Idle => SLICE,
-            LogRead::Advanced if self.slices.is_some() => self.length,
-            LogRead::Advanced | LogRead::Stalled => LONG_SLICE.min(2 * self.length),
-        };
     }
 }

@@ -2,13 +2,12 @@
 //! serve reads without waking while its state is recent enough.
 //!
 //! The replica stays awake for *urgent work*, such as a bootstrap or a trigger, until that is done.
-//! Other work is [`Maintenance`], to which an invocation gives only a short slice.
+//! That includes a read of the broker log, whose opening alone can outlast a slice. Other work is
+//! [`Maintenance`], on which an invocation spends only a short slice.
 
 use std::time::Duration;
 
-use dayfly_amqp::LogCursor;
-
-use super::maintenance::{LogRead, Maintenance};
+use super::maintenance::Maintenance;
 use super::{Driver, DriverPhase, Recency};
 use crate::host::{Host, Now};
 use crate::task::Action;
@@ -58,11 +57,11 @@ pub(super) struct ShortState {
     /// The replica has every message that reached its inbox before this time.
     synced_at: Option<Duration>,
     maintenance: Maintenance,
-    /// Whether the current suspend follows a slice of maintenance, and interrupts no read of the
-    /// log. The component then shows at the freeze whether work is left.
+    /// Whether the current suspend follows a slice of maintenance. The component then shows at the
+    /// freeze whether work is left.
     may_finish_maintenance: bool,
-    /// How far the log had been read at the end of the last slice.
-    log_cursor: LogCursor,
+    /// When the replica was last reading the broker log. The slice begins after that.
+    reading_at: Duration,
     /// Whether there is work that cannot be spread over several invocations.
     has_urgent_work: bool,
     /// When to read the status again, while a peer fetches data that only this replica has.
@@ -147,23 +146,18 @@ impl ShortState {
         self.linked_at + BACKLOG_MAX.min(self.deadline.saturating_sub(self.linked_at) / 2)
     }
 
-    /// Ends the time after an invocation. `log_cursor` is given if that interrupts a read of the log.
-    fn end_stay(&mut self, finished_at: Duration, log_cursor: Option<LogCursor>, now: Now) {
+    /// Ends the time after an invocation.
+    fn end_stay(&mut self, finished_at: Duration, now: Now) {
         if now.wall >= finished_at + SETTLED_AFTER {
             // The work ran out of time. Do not repeat it after every invocation.
             (self.has_urgent_work, self.may_have_gap) = (false, false);
-            if log_cursor.is_none() {
-                self.maintenance = Maintenance::finished(now.wall);
-            }
+        }
+        if now.wall >= finished_at.max(self.reading_at) + SETTLED_AFTER {
+            self.maintenance = Maintenance::finished(now.wall);
         }
         if self.maintenance.slice(finished_at).is_some() {
-            let read = match log_cursor {
-                None => LogRead::Idle,
-                Some(cursor) if std::mem::replace(&mut self.log_cursor, cursor) == cursor => LogRead::Stalled,
-                Some(_) => LogRead::Advanced,
-            };
-            self.maintenance.note_slice(read, now.wall);
-            self.may_finish_maintenance = read == LogRead::Idle;
+            self.maintenance.note_slice(now.wall);
+            self.may_finish_maintenance = true;
         }
     }
 
@@ -193,7 +187,7 @@ impl<H: Host> Driver<H> {
             synced_at: None,
             maintenance: Maintenance::finished(now.wall),
             may_finish_maintenance: false,
-            log_cursor: LogCursor::default(),
+            reading_at: Duration::ZERO,
             has_urgent_work: false,
             sharing_check_at: None,
             needs_save: true,
@@ -306,6 +300,7 @@ impl<H: Host> Driver<H> {
         short.has_urgent_work |= self.is_calling;
         if self.wants_log && self.serves_anyone {
             short.maintenance.begin_round();
+            short.reading_at = now.wall;
         }
         // A trigger's action is a write that no request made.
         short.needs_save |= short.has_urgent_work;
@@ -328,7 +323,7 @@ impl<H: Host> Driver<H> {
         let is_linked = self.is_linked();
         let Some(short) = self.short.as_mut().filter(|_| is_over) else { return false };
         if let Some(finished_at) = short.finished_at.filter(|_| is_linked) {
-            short.end_stay(finished_at, self.wants_log.then_some(self.log.cursor), now);
+            short.end_stay(finished_at, now);
         }
         let left = short.deadline.saturating_sub(now.wall);
         self.begin_drain(false, FLUSH_TIMEOUT.min(left), now);
@@ -339,13 +334,17 @@ impl<H: Host> Driver<H> {
     fn suspend_at(&self) -> Option<Duration> {
         let short = self.short.as_ref()?;
         let finished_at = short.finished_at.filter(|_| self.requests.is_empty() && self.parked.len() == 0)?;
-        let is_urgent = short.has_urgent_work || short.sharing_check_at.is_some() || self.is_compacting();
+        let is_urgent =
+            short.has_urgent_work || short.sharing_check_at.is_some() || self.wants_log || self.is_compacting();
         let at = if !self.is_linked() {
             Duration::ZERO
         } else if !self.is_current() || is_urgent {
             finished_at + URGENT_MAX
         } else {
-            short.maintenance.slice(finished_at).map_or(Duration::ZERO, |slice| finished_at + slice)
+            short
+                .maintenance
+                .slice(finished_at)
+                .map_or(Duration::ZERO, |slice| finished_at.max(short.reading_at) + slice)
         };
         Some(at.min(short.deadline.saturating_sub(self.policy.lease.freeze_margin())).max(self.held_until))
     }

@@ -183,12 +183,21 @@ fn work_that_slices_do_not_finish_gets_one_long_slice_after_half_an_hour() {
 }
 
 #[test]
-fn slices_grow_until_the_log_can_be_read() {
+fn read_of_the_log_is_finished_before_the_slice_begins() {
     let mut rig = Rig::short(None);
+    rig.advance(1_000);
     rig.effects.replay = true;
-    assert_eq!([(); 3].map(|()| rig.stay_ms(1_000, true)), [30, 60, 120]);
-    rig.effects.replay = false;
-    assert_eq!([false, true, true].map(|is_done| rig.stay_ms(1_000, is_done)), [240, 30, 0]);
+    rig.invoke_read();
+    rig.attach(0);
+    rig.driver.finish_invocation(false, rig.now());
+    rig.advance(700);
+    (rig.effects.replay, rig.effects.quiet) = (false, false);
+    rig.deliver_after(0, "frame");
+    rig.advance(20);
+    assert!(!rig.driver.is_frozen());
+    rig.advance(10);
+    assert!(rig.driver.is_frozen());
+    assert_eq!([false, true, true].map(|is_done| rig.stay_ms(1_000, is_done)), [30, 30, 0]);
 }
 
 #[test]
