@@ -1,13 +1,13 @@
 //! Builds responses that cover many keys: key listings, value listings and multi-key reads.
 
 use std::fmt::Write as _;
+use std::rc::Rc;
 
 use crate::api::page::{KeyCursor, KeysPage, ValuesPage};
 use crate::api::response::{ApiResponse, RESPONSE_MAX_BYTES, item};
 use crate::api::summary::{RankingQuery, standing_members};
 use crate::error::RequestError;
-use crate::store::{Store, name_bytes};
-use crate::types::ranking::Scored;
+use crate::store::{ItemSource, Ranking, Scored, Store, name_bytes};
 use crate::types::{self, collection, paging};
 use crate::values::cell::{Cell, DataType};
 
@@ -62,26 +62,21 @@ impl ApiResponse {
     /// ranking. A value of up to `whole_max_bytes` gets a page to itself if it needs one.
     pub fn values(store: &Store, page: &ValuesPage, whole_max_bytes: usize) -> Self {
         let KeysPage { prefix, limit, .. } = &page.keys;
-        let matches_type = |key: &&Cell| page.keys.has_type_of(key);
-        let rest = keys(store, &page.keys.first_cell(), prefix).filter(matches_type);
+        let rest = keys(store, &page.keys.first_cell(), prefix).filter(|key| page.keys.has_type_of(key));
         if page.count_only {
             return Self::json(200, format!("{{\"count\":{}}}", rest.count()).into_bytes());
         }
         match &page.ranking {
             Some(RankingQuery::Top(count, order)) => {
-                let top = order.top(scored(store, rest), *count);
+                let top = read_ranking(store, &page.keys, |ranking| ranking.top(*count, *order));
                 return Self::list(
                     "values",
-                    top.iter().map(|key| listed(store, &Cell::of_key(key.name, key.data_type), RESPONSE_MAX_BYTES)),
+                    top.iter().map(|key| listed(store, &Cell::of_key(&key.name, key.data_type), RESPONSE_MAX_BYTES)),
                     None,
                 );
             }
             Some(RankingQuery::Rank(name, order)) => {
-                // A key outside `prefix` is not looked up, since the access token may not cover it.
-                let from_name = keys(store, &Cell::of_key(name, DataType::ALL[0]), prefix);
-                let named = from_name.take_while(|key| *key.name == **name).filter(matches_type);
-                let board = format!("keys {:?}", page.keys);
-                let standing = order.standing((store, &board), scored(store, named), scored(store, rest));
+                let standing = read_ranking(store, &page.keys, |ranking| ranking.standing(name, *order));
                 return Self::json(200, format!("{{{}}}", standing_members(&standing)).into_bytes());
             }
             None => {}
@@ -100,8 +95,9 @@ impl ApiResponse {
 
     /// Builds the response to a multi-key read. A missing key is listed without a value.
     pub fn read_many<'k>(store: &Store, keys: impl Iterator<Item = (&'k str, DataType)>) -> Result<Self, RequestError> {
-        let mut bytes = 0;
-        let items = keys.map(|(name, data_type)| {
+        let (keys, mut bytes): (Vec<_>, _) = (keys.collect(), 0);
+        store.prefetch(&keys, |(name, _)| name);
+        let items = keys.into_iter().map(|(name, data_type)| {
             types::check_work(store)?;
             let item = read(store, name, data_type, RESPONSE_MAX_BYTES).ok_or(RequestError::ValueTooLarge)?;
             bytes += item.len();
@@ -126,11 +122,20 @@ impl ApiResponse {
     }
 }
 
-/// Returns those of `keys` whose values are numbers.
-fn scored<'s>(store: &'s Store, keys: impl Iterator<Item = &'s Cell>) -> impl Iterator<Item = Scored<'s>> {
-    keys.filter_map(|key| {
-        Some(Scored { name: &key.name, data_type: key.key_type, score: types::number(store, &key.name, key.key_type)? })
-    })
+/// Reads the ranking of the keys that `page` selects, as far as their values are numbers.
+fn read_ranking<R>(store: &Store, page: &KeysPage, read: impl FnOnce(&Ranking) -> R) -> R {
+    let scored = |only: Option<&str>| {
+        let keys: Vec<(Rc<str>, DataType)> = match only {
+            Some(name) => types::types_of(store, name).map(|key_type| (name.into(), key_type)).collect(),
+            None => {
+                keys(store, &page.first_cell(), &page.prefix).map(|key| (Rc::clone(&key.name), key.key_type)).collect()
+            }
+        };
+        let selected = keys.into_iter().filter(|(_, key_type)| page.data_type.is_none_or(|only| only == *key_type));
+        selected
+            .filter_map(|(name, key_type)| Some(Scored::new(&name, key_type, types::number(store, &name, key_type)?)))
+    };
+    store.read_ranking(ItemSource::Prefix(page.prefix.as_str().into(), page.data_type), scored, read)
 }
 
 /// Renders a key for `details=true`, in time proportional to its number of entries.
@@ -142,7 +147,7 @@ fn detailed(store: &Store, Cell { name, key_type, .. }: &Cell) -> String {
     let bytes = name_bytes(name) + cells;
     item.insert_str(item.len() - 1, &format!(r#","bytes":{bytes}"#));
     if collection::is_collection(*key_type) {
-        item.insert_str(item.len() - 1, &format!(r#","size":{}"#, collection::size(store, name, *key_type)));
+        item.insert_str(item.len() - 1, &format!(r#","size":{}"#, collection::scanned_size(store, name, *key_type)));
     }
     item
 }

@@ -127,7 +127,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::types::ranking::RankOrder;
+    use crate::store::RankOrder;
 
     proptest! {
         #[test]

@@ -4,9 +4,8 @@
 use crate::api::page::{TOP, parse_integer};
 use crate::api::response::{ApiResponse, item};
 use crate::error::RequestError;
-use crate::store::Store;
-use crate::types::ranking::{RankOrder, Scored, Standing, scored_fields};
-use crate::types::{check_work, collection};
+use crate::store::{RankOrder, Scored, Standing, Store};
+use crate::types::{check_work, collection, ranking};
 use crate::values::cell::DataType;
 use crate::values::json::{self, Json, NESTING_MAX};
 use crate::values::number;
@@ -85,7 +84,6 @@ impl ApiResponse {
         query: &SummaryQuery,
         or_empty: bool,
     ) -> Result<Self, RequestError> {
-        let fields = |only| scored_fields(store, name, only);
         let members = match query {
             SummaryQuery::Size => format!(r#""size":{}"#, collection::size(store, name, key_type)),
             SummaryQuery::Contains(items) => {
@@ -97,11 +95,12 @@ impl ApiResponse {
                 if !or_empty && !store.has_visible_key(name, key_type) {
                     return Err(RequestError::NoSuchKey);
                 }
-                let top: Vec<String> = order.top(fields(None), *count).iter().map(top_field).collect();
+                let top = ranking::of_fields(store, name, |ranking| ranking.top(*count, *order));
+                let top: Vec<String> = top.iter().map(top_field).collect();
                 format!(r#""top":[{}]"#, top.join(","))
             }
             SummaryQuery::Ranking(RankingQuery::Rank(field, order)) => {
-                standing_members(&order.standing((store, &format!("map {name}")), fields(Some(field)), fields(None)))
+                standing_members(&ranking::of_fields(store, name, |ranking| ranking.standing(field, *order)))
             }
         };
         let mut body = item(name, key_type, None, None);
@@ -110,7 +109,7 @@ impl ApiResponse {
     }
 }
 
-fn top_field(Scored { name, data_type, score }: &Scored<'_>) -> String {
+fn top_field(Scored { name, data_type, score, .. }: &Scored) -> String {
     format!(r#"{{"field":{},"type":"{}","value":{score}}}"#, json::text(name), data_type.name())
 }
 

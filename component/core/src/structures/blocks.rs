@@ -141,6 +141,17 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         self.search_block(number, order)
     }
 
+    /// Returns the position after the leading elements for which `is_before` is true.
+    pub fn partition_point(&self, is_before: impl Fn(&T) -> bool) -> BlockPosition {
+        let order = |element: &T| if is_before(element) { Ordering::Less } else { Ordering::Greater };
+        self.search(order).unwrap_or_else(|place| place)
+    }
+
+    /// Returns the number of elements before `at`, by adding up the lengths of the earlier blocks.
+    pub fn count_before(&self, at: BlockPosition) -> usize {
+        self.slices().take(at.block()).map(<[T]>::len).sum::<usize>() + at.index()
+    }
+
     /// Works like `search`, but is faster if the result lies shortly after `hint`, which may be a
     /// stale position.
     pub fn search_near(

@@ -8,7 +8,7 @@ use super::equality::{NormalRow, ValueBag, replacement};
 use super::query::AggregateFunction;
 use super::ranked::RankedRow;
 use super::row::{Pointer, Row, elements};
-use crate::types::ranking::RankOrder;
+use crate::store::RankOrder;
 use crate::values::number::Decimal;
 
 /// Maximum number of integer digits in an input to a sum. Sums use fixed-point arithmetic, because

@@ -4,8 +4,8 @@ use std::cmp::Ordering::{Equal, Greater, Less};
 
 use super::row::{Pointer, Predicate, RowStep};
 use crate::error::{RequestError, quoted};
+use crate::store::RankOrder;
 use crate::types::operation::{take_key, take_text, take_type};
-use crate::types::ranking::RankOrder;
 use crate::types::threshold::Threshold;
 use crate::values::cell::DataType;
 use crate::values::json::{self, Json, JsonMembers, NESTING_MAX};

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use super::bag::{BagItem, ITEM_BYTES};
 use super::equality::NormalRow;
 use super::row::Row;
-use crate::types::ranking::RankOrder;
+use crate::store::RankOrder;
 use crate::values::json;
 use crate::values::number::Decimal;
 
