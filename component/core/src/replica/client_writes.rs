@@ -14,9 +14,9 @@ use crate::ids::dot::Seq;
 use crate::ids::observed::ObservedContext;
 use crate::time::Turn;
 use crate::triggers::TRIGGERS_MAX;
-use crate::types::catalog;
 use crate::types::idempotency::IdempotencyKey;
 use crate::types::operation::Operation;
+use crate::types::{catalog, rights};
 use crate::values::catalog::SystemCatalog;
 use crate::values::cell::DataType;
 use crate::values::payload::request::IdempotencyKeyKind;
@@ -125,7 +125,9 @@ impl Replica {
         if let [(name, _, Operation::Record(catalog_kind, Some(definition)))] = &*operations {
             self.check_definition(*catalog_kind, name, definition)?;
         }
-        self.claims.acquire(&mut self.node, &self.corrections, operations, claim, turn)?;
+        let leases =
+            self.claims.acquire(&mut self.node, &self.corrections, rights::needed_by(operations), claim, turn)?;
+        rights::attach(operations, &mut leases.into_iter());
         if observed.is_some() {
             folding::expect_sums(&mut self.node, turn.now);
         }

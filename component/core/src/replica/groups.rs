@@ -4,6 +4,8 @@
 //! be part of it, or that would have to wait, is not applied. The client then sends it alone.
 //! In a group with writes, the later calls on the keys of a failed call are not run either. They
 //! would overtake its retry.
+//!
+//! The decrements of bounded counters get their leases together, before any call runs.
 
 use std::collections::BTreeSet;
 
@@ -23,6 +25,8 @@ use crate::values::cell::DataType;
 const RESULTS_MAX_BYTES: usize = 256 << 10;
 /// An estimate of what a write adds to a frame, apart from its path and body.
 const WRITE_OVERHEAD_BYTES: usize = 160;
+/// A key's name is in its value's entry, its TTL's entry, and the idempotency record.
+const NAME_COPIES: usize = 3;
 
 /// The keys of the calls that have failed.
 #[derive(Default)]
@@ -56,10 +60,12 @@ impl Replica {
         &mut self,
         group: &Group,
         mut shared: ApiCall,
+        claim: &mut Option<u64>,
         turn: &mut Turn<'_>,
-    ) -> (ApiResponse, Option<FrameId>) {
-        let calls: Vec<_> = group.calls.iter().map(|request| group.kind.parse_call(request)).collect();
+    ) -> Result<(ApiResponse, Option<FrameId>), RequestError> {
+        let mut calls: Vec<_> = group.calls.iter().map(|request| group.kind.parse_call(request)).collect();
         if group.kind.has_writes() {
+            self.attach_leases(&mut calls, claim, turn)?;
             self.make_room_for(&group.calls, turn);
             self.node.store.prefetch(&calls, first_name);
         }
@@ -92,12 +98,37 @@ impl Replica {
         if let FrameSharing::Frame(frame) = std::mem::take(&mut self.node.writer.sharing) {
             after = Some(frame);
         }
-        (ApiResponse { token: has_written.then_some(shared.context), ..results.finish() }, after)
+        Ok((ApiResponse { token: has_written.then_some(shared.context), ..results.finish() }, after))
+    }
+
+    /// Fails only while the leases are on their way. If a counter cannot cover all decrements now,
+    /// none gets a lease, and each is decided alone.
+    fn attach_leases(
+        &mut self,
+        calls: &mut [Result<ApiCall, RequestError>],
+        claim: &mut Option<u64>,
+        turn: &mut Turn<'_>,
+    ) -> Result<(), RequestError> {
+        let needs = calls.iter().flatten().flat_map(|call| rights::needed_by(operations_of(call))).collect();
+        let mut leases = match self.claims.acquire(&mut self.node, &self.corrections, needs, claim, turn) {
+            Ok(leases) => leases.into_iter(),
+            Err(RequestError::Pending(wait)) if !self.claims.is_blocked(wait.id()) => {
+                return Err(RequestError::Pending(wait));
+            }
+            Err(_) => return Ok(()),
+        };
+        for call in calls.iter_mut().flatten() {
+            if let CallKind::Write { operations, .. } = &mut call.kind {
+                rights::attach(operations, &mut leases);
+            }
+        }
+        Ok(())
     }
 
     /// Sends the pending writes if those of the group might not fit beside them.
     fn make_room_for(&mut self, calls: &[Request], turn: &mut Turn<'_>) {
-        let bytes = calls.iter().map(|call| call.path.len() + call.body.len() + WRITE_OVERHEAD_BYTES).sum();
+        let bytes_of = |call: &Request| NAME_COPIES * call.path.len() + call.body.len() + WRITE_OVERHEAD_BYTES;
+        let bytes = calls.iter().map(bytes_of).sum();
         if self.node.outbox.is_full_for(bytes, self.node.config.frame_bytes as usize) {
             self.node.flush_all(turn);
         }
@@ -132,7 +163,7 @@ impl Replica {
         }
     }
 
-    /// Returns whether a call may need a counter lease, or begin a deletion in slices.
+    /// Returns whether a call still needs a counter lease, or begins a deletion in slices.
     fn may_have_to_wait(&self, operations: &[(String, DataType, Operation)]) -> bool {
         let is_sliced = matches!(operations, [operation] if self.deletions.is_sliced(&self.node, operation));
         is_sliced || !rights::needed_by(operations).is_empty()

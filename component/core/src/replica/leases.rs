@@ -24,11 +24,9 @@ use crate::ids::dot::Dot;
 use crate::ids::intervals::DotSet;
 use crate::store::Write;
 use crate::time::{Timestamp, Turn};
-use crate::types::operation::Operation;
 use crate::types::rights;
 use crate::types::rights::Need;
 use crate::values::catalog::SystemCatalog;
-use crate::values::cell::DataType;
 use crate::wire::frame::FrameBody;
 
 /// How long a bounded-counter decrement waits for its lease.
@@ -102,8 +100,13 @@ impl LeaseClaims {
         self.open.values().map(|claim| claim.began.plus_ms(TIMEOUT_MS)).min()
     }
 
-    /// Acquires a lease for each bounded-counter decrement in `operations`, and attaches it to the
-    /// operation.
+    /// Returns whether the request `number` has no leases yet, and waits for others to release
+    /// theirs or for the broker.
+    pub fn is_blocked(&self, number: u64) -> bool {
+        self.open.get(&number).is_some_and(|claim| claim.stage == LeaseClaimStage::Waiting)
+    }
+
+    /// Acquires a lease for each of `needs`, all in one frame.
     ///
     /// Returns [`RequestError::Pending`] while the leases are pending. After any other result,
     /// the caller must end the pending request that `number` identifies, which releases its leases.
@@ -111,13 +114,12 @@ impl LeaseClaims {
         &mut self,
         node: &mut Node,
         corrections: &Corrections,
-        operations: &mut [(String, DataType, Operation)],
+        needs: Vec<Need>,
         number: &mut Option<u64>,
         turn: &mut Turn<'_>,
-    ) -> Result<(), RequestError> {
-        let needs = rights::needed_by(operations);
+    ) -> Result<Vec<Dot>, RequestError> {
         if needs.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         // An increment that two replicas both applied counts twice until a corrective write cancels
         // one copy. Wait for such writes before trusting the counter's value.
@@ -144,12 +146,11 @@ impl LeaseClaims {
                 if node.barrier.has_passed(mark) && can_decide && node.inbox_check.is_verified() =>
             {
                 if rights::are_covered(&node.store, &needs) {
-                    rights::attach(operations, &leases);
                     node.counts.leases_granted += 1;
                     revocable_at
                         .into_iter()
                         .for_each(|until| self.spends.add(Spend { needs: needs.clone(), lease: leases[0], until }));
-                    return Ok(());
+                    return Ok(leases);
                 }
                 if rights::must_release(&node.store, &needs, &leases, turn.now) {
                     self.release(node, number, turn);

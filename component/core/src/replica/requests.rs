@@ -108,7 +108,7 @@ impl Replica {
                 tokens::attach(&self.node, response, (call.context, call.after), keys)
             }
             CallKind::Group(group) => {
-                return Ok(self.run_group(&group, ApiCall { kind: CallKind::Status, ..call }, turn));
+                return self.run_group(&group, ApiCall { kind: CallKind::Status, ..call }, claim, turn);
             }
             CallKind::Watch(list) => self.poll_watches(&list, turn)?,
             CallKind::Values(page) => {

@@ -26,14 +26,15 @@ impl Store {
     /// Iterates over all leases of the bounded counter `name`, including those acquired before the
     /// counter's TTL last expired.
     pub fn leases<'s>(&'s self, name: &str) -> impl Iterator<Item = CounterLease> + use<'s> {
-        self.find(&SystemCatalog::Rights.cell(name)).into_iter().flat_map(|found| self.entries(found)).filter_map(
-            |entry| {
-                let numbers: Vec<u64> = serde_json::from_slice(self.payload(entry)).ok()?;
-                let ([amount, until @ taken] | [amount, until, taken]) = numbers[..] else { return None };
-                let (until, taken, is_revocable) =
-                    (Timestamp(until), Timestamp(taken), self.payload(entry).ends_with(b" "));
-                Some(CounterLease { entry, amount: amount.into(), until, taken, is_revocable })
-            },
-        )
+        let entries = self.find(&SystemCatalog::Rights.cell(name)).into_iter().flat_map(|found| self.entries(found));
+        entries.filter_map(|entry| self.lease_of(entry))
+    }
+
+    /// Decodes an entry of a counter's leases.
+    pub fn lease_of(&self, entry: EntryRef) -> Option<CounterLease> {
+        let numbers: Vec<u64> = serde_json::from_slice(self.payload(entry)).ok()?;
+        let ([amount, until @ taken] | [amount, until, taken]) = numbers[..] else { return None };
+        let (until, taken, is_revocable) = (Timestamp(until), Timestamp(taken), self.payload(entry).ends_with(b" "));
+        Some(CounterLease { entry, amount: amount.into(), until, taken, is_revocable })
     }
 }

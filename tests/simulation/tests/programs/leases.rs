@@ -2,11 +2,12 @@
 //! a decrement a sale.
 
 use dayfly_core::http::Request;
+use dayfly_simulation::client::get_request;
 use dayfly_simulation::node::SimNodeId;
 use dayfly_simulation::plan::SimPlan;
 use serde_json::json;
 
-use super::{LEASE_EXPIRY_MS, ProgramHarness, ProtocolFault, batch, change, keyed, plan, request};
+use super::{LEASE_EXPIRY_MS, ProgramHarness, ProtocolFault, RequestTicket, batch, change, keyed, plan, request};
 
 const RETENTION_MS: u64 = 120_000;
 
@@ -61,6 +62,60 @@ fn concurrent_decrements_sell_exactly_the_stock() {
         statuses.sort_unstable();
         assert_eq!(statuses, [200, 200, 200, 409, 409, 409, 409, 409], "seed {seed}");
     }
+}
+
+fn sales(count: usize) -> Request {
+    let sale = json!({"method": "POST", "path": "/v1/data/bcounter/k", "body": {"decrement": 1}});
+    request("POST", "/v1/group/writes", &json!(vec![sale; count]))
+}
+
+impl ProgramHarness {
+    fn frames_sent(&mut self, node: SimNodeId) -> u64 {
+        let ticket = self.send(node, get_request("/v1/status"));
+        let status: serde_json::Value = serde_json::from_slice(&self.responses[&ticket].body).unwrap();
+        status["sent"]["frames"].as_u64().unwrap()
+    }
+
+    /// Returns how many sales of a group have succeeded, if it has a response.
+    fn sold_in_group(&self, ticket: RequestTicket) -> usize {
+        let Some(response) = self.responses.get(&ticket).filter(|response| response.status == 200) else { return 0 };
+        let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+        body["results"].as_array().unwrap().iter().filter(|result| result["status"] == 200).count()
+    }
+}
+
+#[test]
+fn group_of_decrements_sends_no_more_frames_than_one() {
+    let frames = [1, 16].map(|count| {
+        let (mut harness, [node]) = cluster_with_stock(1, plan(), 100);
+        assert_eq!(harness.sell(node, 1), 200);
+        harness.advance(1_000);
+        let before = harness.frames_sent(node);
+        let ticket = harness.send(node, sales(count));
+        harness.advance(1_000);
+        assert_eq!((harness.sold_in_group(ticket), harness.stock(node, "k")), (count, [99 - count as i64, 0]));
+        harness.frames_sent(node) - before
+    });
+    assert_eq!(frames[0], frames[1]);
+}
+
+#[test]
+fn concurrent_groups_never_oversell_and_leave_no_lease() {
+    let mut sold_in_groups = 0;
+    for seed in 0..60 {
+        let plan = SimPlan { lateness: 300, late_ms: 30, confirm_ms: 10, ..plan() };
+        let (mut harness, nodes) = cluster_with_stock::<3>(seed, plan, 10);
+        nodes.into_iter().for_each(|node| assert_eq!(harness.sell(node, 1), 200));
+        harness.advance(1_000);
+        harness.cluster.plan.poll_ms = [3, 3, 100][seed as usize % 3];
+        let tickets = nodes.map(|node| harness.send(node, sales(3)));
+        harness.advance(LEASE_EXPIRY_MS);
+        let sold: usize = tickets.into_iter().map(|ticket| harness.sold_in_group(ticket)).sum();
+        assert!(sold <= 7, "seed {seed}");
+        assert_eq!(harness.stock(nodes[0], "k"), [7 - sold as i64, 0], "seed {seed}");
+        sold_in_groups += sold;
+    }
+    assert!(sold_in_groups >= 3 * 60, "{sold_in_groups}");
 }
 
 #[test]
