@@ -4,7 +4,7 @@
 
 use dayfly_core::{config, effect, http, replica};
 
-use crate::bindings::exports::dayfly::replica::{api, checkpoint, lifecycle, outbox, pipeline, types};
+use crate::bindings::exports::dayfly::replica::{api, checkpoint, lifecycle, outbox, types};
 
 impl From<lifecycle::Config> for config::Config {
     fn from(config: lifecycle::Config) -> Self {
@@ -70,13 +70,6 @@ impl From<http::Response> for api::Response {
     fn from(response: http::Response) -> Self {
         let http::Response { status, headers, body, after, effects } = response;
         Self { status, headers, body, after: after.map(|id| id.0), effects: effects.into() }
-    }
-}
-
-impl From<http::PipelineReply> for pipeline::Reply {
-    fn from(reply: http::PipelineReply) -> Self {
-        let http::PipelineReply { status, headers, body, after } = reply;
-        Self { status, headers, body, after: after.map(|id| id.0) }
     }
 }
 

@@ -20,12 +20,11 @@ use std::cell::{Cell, RefCell};
 use bindings::exports::dayfly::replica::types::Effects;
 use bindings::exports::dayfly::replica::{
     access, api, bucket, bursts, calls, changes, checkpoint, folding, idempotency, identity, inbox, journal, leases,
-    lifecycle, log_check, moving, outbox, overlay, pipeline, recovery, resends, shared_store,
+    lifecycle, log_check, moving, outbox, overlay, recovery, resends, shared_store,
 };
 use dayfly_core::api::{AuthGate, Authorized};
 use dayfly_core::config::KeyLimits;
 use dayfly_core::effect::{Part, Receipt};
-use dayfly_core::http::Request;
 use dayfly_core::keys::{ClusterKeys, IdentityProvider, TokenKeys};
 use dayfly_core::replica::{KeyState, LogEnd, Replica, Scanned};
 use dayfly_core::time::{Timestamp, Turn};
@@ -119,14 +118,6 @@ impl moving::Guest for ReplicaComponent {
 impl api::Guest for ReplicaComponent {
     fn invoke(request: api::Request) -> api::Response {
         with_replica(|replica, turn| replica.invoke(&request.into(), turn)).into()
-    }
-}
-
-impl pipeline::Guest for ReplicaComponent {
-    fn invoke(requests: Vec<api::Request>) -> (Vec<pipeline::Reply>, Effects) {
-        let requests: Vec<Request> = requests.into_iter().map(Request::from).collect();
-        let (replies, effects) = with_replica(|replica, turn| replica.invoke_pipeline(&requests, turn));
-        (replies.into_iter().map(pipeline::Reply::from).collect(), effects.into())
     }
 }
 

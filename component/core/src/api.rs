@@ -224,6 +224,7 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
         CallKind::Write { .. } => (header::idempotency_key(request)?, header::claim(&request.headers)),
         // An import derives its idempotency key from its lines.
         CallKind::Import(_) => (None, header::claim(&request.headers)),
+        CallKind::Group(_) if !is_read => (None, header::claim(&request.headers)),
         _ => (None, freshness.and_then(|_| header::claim(&request.headers))),
     };
     let needs_broker = matches!(kind, CallKind::Write { .. } | CallKind::Group(_)) || freshness.is_some();

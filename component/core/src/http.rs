@@ -38,16 +38,3 @@ pub struct Response {
     /// The effects that the host must carry out immediately.
     pub effects: Effects,
 }
-
-/// The response to one request of a pipeline, whose requests share their effects.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PipelineReply {
-    /// The HTTP status.
-    pub status: u16,
-    /// The response headers, with lowercase names.
-    pub headers: Vec<(String, String)>,
-    /// The response body.
-    pub body: Vec<u8>,
-    /// For a write, the frame that the broker must confirm before the host sends this response.
-    pub after: Option<FrameId>,
-}

@@ -1,4 +1,4 @@
-//! Checks that grouped, pipelined and single calls give the same results, and that the frame which
+//! Checks that grouped and single calls give the same results, and that the frame which
 //! a group's response waits for has all of its writes.
 
 use dayfly_common::Rng;
@@ -124,28 +124,6 @@ fn grouped_and_single_calls_give_the_same_results() {
 }
 
 #[test]
-fn pipelined_and_single_requests_give_the_same_results() {
-    let mut cut_short = 0;
-    for seed in 0..20 {
-        let (mut rng, mut pipelined, mut single) = (Rng::new(seed), start("a", seed), start("a", seed));
-        for at in (0..4).map(|round| round * 1_400) {
-            let calls =
-                Vec::from_iter((0..400).map(|_| [random_write, random_read][below(&mut rng, 2) as usize](&mut rng)));
-            let requests = Vec::from_iter(calls.iter().map(to_request));
-            let (replies, _) = pipelined.call(at, |replica, turn| replica.invoke_pipeline(&requests, turn));
-            assert!(!replies.is_empty());
-            // The other requests must have had no effect, so `single` does not get them.
-            cut_short += usize::from(replies.len() < calls.len());
-            for (call, reply) in calls.iter().zip(replies) {
-                let result = json!([reply.status, serde_json::from_slice::<Value>(&reply.body).ok()]);
-                assert_eq!(result, send_alone(&mut single, at, call), "seed {seed}, at {at} ms");
-            }
-        }
-    }
-    assert!(cut_short > 0);
-}
-
-#[test]
 fn awaited_frame_has_every_applied_write() {
     let (mut writer, mut peer) = (start("a", 1), start("b", 2));
     let path = |index| format!("/v1/data/lwwregister/k{index}");
@@ -209,13 +187,13 @@ fn write_does_not_overtake_a_read_unless_that_has_its_result() {
 }
 
 #[test]
-fn call_that_needs_a_lease_starts_nothing() {
+fn decrements_that_exceed_the_counter_together_start_nothing() {
     let mut stepped = start("a", 1);
     stepped.request(1, "POST", "/v1/data/bcounter/stock", r#"{"increment":5}"#);
-    let call = json!({"method": "POST", "path": "/v1/data/bcounter/stock", "body": {"decrement": 1}});
+    let call = json!({"method": "POST", "path": "/v1/data/bcounter/stock", "body": {"decrement": 3}});
     let root = stepped.replica.store().root();
-    let (_, results) = send_group(&mut stepped, 2, WRITES, &[call]);
-    assert!(is_deferred(&results[0]));
+    let (_, results) = send_group(&mut stepped, 2, WRITES, &[call.clone(), call]);
+    assert!(results.iter().all(is_deferred));
     assert_eq!(stepped.replica.store().root(), root);
 }
 

@@ -50,7 +50,8 @@ impl Queueing {
             return Self::Read(may_be_stale);
         }
         // The replica makes its own poll for a fresh read.
-        let is_fresh = WaitOptions::of(method, headers.iter().map(|(name, value)| (&**name, &**value))).is_fresh;
+        let is_fresh =
+            WaitOptions::of((method, path), headers.iter().map(|(name, value)| (&**name, &**value))).is_fresh;
         Self::Polled(if is_fresh { Recency::Any } else { Recency::Bounded })
     }
 

@@ -81,7 +81,7 @@ pub fn reads_data(method: &str, path: &str) -> bool {
 /// [is not final](crate::http::wait::is_not_yet), the host must wake the replica and repeat the
 /// request. Header names must be in lower case.
 pub fn may_be_stale(method: &str, path: &str, headers: &[(String, String)]) -> bool {
-    let waits = WaitOptions::of(method, headers.iter().map(|(name, value)| (&**name, &**value)));
+    let waits = WaitOptions::of((method, path), headers.iter().map(|(name, value)| (&**name, &**value)));
     reads_data(method, path) && path != "/v1/watch" && !waits.stream && !waits.is_fresh
 }
 

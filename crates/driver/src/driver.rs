@@ -5,7 +5,6 @@ mod due;
 mod handover;
 mod maintenance;
 mod outage;
-mod pipeline;
 mod polling;
 mod resends;
 mod short;
@@ -165,8 +164,6 @@ pub struct Driver<H: Host> {
     lost_frames: Vec<FrameId>,
     /// Index of the next step to run in `STEPS`.
     step: usize,
-    /// Whether the current task invokes the first of `requests`.
-    is_serving_queue: bool,
     actions: VecDeque<Action<H>>,
 
     // Values that the component returned from its most recent call.
@@ -251,7 +248,6 @@ impl<H: Host> Driver<H> {
             has_reported_outage: false,
             lost_frames: Vec::new(),
             step: 0,
-            is_serving_queue: false,
             actions: VecDeque::new(),
             next_tick: None,
             serves_anyone: false,

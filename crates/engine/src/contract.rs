@@ -19,5 +19,4 @@ pub use exports::dayfly::replica::calls::{Call, Reply as CallReply};
 pub use exports::dayfly::replica::checkpoint::{Part, Saved};
 pub use exports::dayfly::replica::lifecycle::{Config, Started};
 pub use exports::dayfly::replica::outbox::{Receipt, Verdict};
-pub(crate) use exports::dayfly::replica::pipeline::Reply as PipelineReply;
 pub use exports::dayfly::replica::types::{Effects, Frame, FrameId, Route, Timestamp};

@@ -11,9 +11,7 @@ use dayfly_common::storage::recovery::BootstrappedState;
 use wasmtime::component::TypedFunc;
 use wasmtime::{Engine, Store};
 
-use crate::contract::{
-    self, Call, CallReply, Config, Effects, Part, Pass, PipelineReply, Receipt, Request, Response, Saved, Started,
-};
+use crate::contract::{self, Call, CallReply, Config, Effects, Part, Pass, Receipt, Request, Response, Saved, Started};
 use crate::guest::InstanceData;
 use crate::keys::Keys;
 use crate::limits::{KeyLimits, Limits};
@@ -259,22 +257,6 @@ impl Instance {
     /// error status.
     pub fn invoke(&mut self, request: &Request) -> Result<Response, Lost> {
         self.call(|store, replica| replica.dayfly_replica_api().call_invoke(store, request))
-    }
-
-    /// Calls `pipeline.invoke`, which responds to at least the first of the requests.
-    pub(crate) fn invoke_pipeline(&mut self, requests: &[&Request]) -> Result<(Vec<PipelineReply>, Effects), Lost> {
-        self.call(|store, replica| {
-            let invoke = *replica.dayfly_replica_pipeline().func_invoke().func();
-            // SAFETY: the binding was type-checked to take `list<request>`, which the borrowed
-            // requests lower to.
-            let invoke =
-                unsafe { TypedFunc::<(&[&Request],), ((Vec<PipelineReply>, Effects),)>::new_unchecked(invoke) };
-            let ((replies, effects),) = invoke.call(store, (requests,))?;
-            if replies.is_empty() {
-                return Err(wasmtime::Error::msg("it handled no request of a pipeline"));
-            }
-            Ok((replies, effects))
-        })
     }
 
     /// Calls `checkpoint.save`, which returns the parts changed since version `since`.

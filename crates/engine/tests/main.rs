@@ -9,6 +9,6 @@ mod guest;
 mod instance;
 mod memory_limits;
 mod outages;
-mod pipeline;
+mod queued_requests;
 mod replica;
 mod watches;

@@ -27,7 +27,7 @@ impl HostRuntime {
     /// Handles a request. Returns its response, unless a command will carry it.
     pub fn request(&mut self, id: u32, caller: Caller, mut request: Request) -> Option<wit::Response> {
         forget_lease(&mut request.headers);
-        let mut waits = WaitOptions::of(&request.method, pairs(&request.headers));
+        let mut waits = WaitOptions::of((&request.method, &request.path), pairs(&request.headers));
         if caller == Caller::Trusted && !waits.stream && !waits.is_fresh && self.can_read_now(&request) {
             let (response, after) = self.invoke(&request);
             // Otherwise the read is repeated below, which is harmless.
@@ -209,7 +209,7 @@ impl HostRuntime {
             queueing.ask(&mut self.driver, self.requests.ticket(id), now);
         } else if is_lost {
             self.respond(id, response.with([("dayfly-final", "true")]));
-        } else if open.waits.is_stream(&open.request.path) {
+        } else if open.waits.stream {
             self.open_stream(id, response);
         } else if open.waits.awaits_better(response.status, &response.headers, &response.body) {
             // Without a broker, the bootstrap cannot finish.

@@ -175,7 +175,7 @@ async fn route<H: ReplicaBackend>(
     };
     let mut request = request_of(parts, path, body);
     let wait_options = match authorize(gate, parts, &mut request).await {
-        Ok(expiry_ms) => wait_options_of(parts).until(expiry_ms, || SystemWorld.now_ms()),
+        Ok(expiry_ms) => wait_options_of(parts, &request.path).until(expiry_ms, || SystemWorld.now_ms()),
         Err(rejection) => return *rejection,
     };
     if request.path == save::PATH {
@@ -184,7 +184,7 @@ async fn route<H: ReplicaBackend>(
     if request.path == "/v1/wake" {
         return Box::pin(wake_one(backend, name, &request.body)).await.unwrap_or_else(HttpServerError::into_response);
     }
-    if wait_options.is_stream(&request.path) {
+    if wait_options.stream {
         return Box::pin(watch::stream(backend, name, request, wait_options, slot))
             .await
             .unwrap_or_else(HttpServerError::into_response);
@@ -235,11 +235,11 @@ async fn authorize(
 const HTTP_10_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(55);
 
 /// Parses the long-poll and streaming options from the request headers.
-fn wait_options_of(parts: &Parts) -> WaitOptions {
+fn wait_options_of(parts: &Parts, path: &str) -> WaitOptions {
     let names = ["accept", "prefer", "last-event-id", "dayfly-fresh"].into_iter();
     let values = |name| parts.headers.get_all(name).iter().filter_map(move |value| Some((name, value.to_str().ok()?)));
     let headers = names.flat_map(values);
-    let mut options = WaitOptions::of(parts.method.as_str(), headers);
+    let mut options = WaitOptions::of((parts.method.as_str(), path), headers);
     if parts.version == hyper::Version::HTTP_10 {
         options.timeout = options.timeout.map(|timeout| timeout.min(HTTP_10_WAIT_MAX));
     }

@@ -151,8 +151,8 @@ impl LambdaHost {
             return self.wake_over_http(request, deadline_ms).await;
         }
         let headers = request.headers.iter().map(|(name, value)| (&**name, &**value));
-        let waits = WaitOptions::of(&request.method, headers).until(expiry_ms, now_ms);
-        let result = match waits.is_stream(&request.path) {
+        let waits = WaitOptions::of((&request.method, &request.path), headers).until(expiry_ms, now_ms);
+        let result = match waits.stream {
             true => self.event(request, &waits, deadline_ms).await,
             false => self.long_poll(request, waits.timeout.unwrap_or_default(), deadline_ms).await,
         };

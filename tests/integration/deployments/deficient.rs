@@ -60,7 +60,10 @@ impl MinimalHost {
     }
 
     fn handle(&self, mut request: TestRequest) -> TestResponse {
-        let options = WaitOptions::of(&request.method, request.headers.iter().map(|(name, value)| (&**name, &**value)));
+        let options = WaitOptions::of(
+            (&request.method, &request.path),
+            request.headers.iter().map(|(name, value)| (&**name, &**value)),
+        );
         request.headers.retain(|(name, _)| match self.defect {
             HostDefect::TrustsClientLeases => true,
             HostDefect::DropsHeader(dropped) if dropped == name => false,

@@ -15,10 +15,10 @@ use crate::hosted::{expect, json_of, send_request};
 pub fn streams_report_changes(url: &str) -> Result<()> {
     let key = "/v1/data/gcounter/likes%2Fanna";
     let add = || increment(url, key, 7).map(drop);
-    let first = subscribe_until(url, key, add, |event| event["value"] == 7)?;
+    let first = subscribe_until(url, (key, ""), add, |event| event["value"] == 7)?;
     ensure!(first == json!({"key": "likes/anna", "type": "gcounter", "value": null}), "{first}");
-    subscribe_until(url, "/v1/data?prefix=likes%2F", add, |event| event["values"][0]["value"] == 14)?;
-    subscribe_until(url, "/v1/members", || Ok(()), |event| event["members"][0]["name"].is_string())?;
+    subscribe_until(url, ("/v1/data?prefix=likes%2F", ""), add, |event| event["values"][0]["value"] == 14)?;
+    subscribe_until(url, ("/v1/members", ""), || Ok(()), |event| event["members"][0]["name"].is_string())?;
 
     let definition = json!({"from": {"prefix": "score/"}, "steps": [{"sum": "/value"}]});
     expect(url, "PUT", "/v1/views/total", &definition, 204)?;
@@ -27,17 +27,21 @@ pub fn streams_report_changes(url: &str) -> Result<()> {
         || Ok(send_request(url, "GET", "/v1/views/total", &[], &Value::Null)?.status == 200),
     )?;
     let score = || increment(url, "/v1/data/gcounter/score%2Fanna", 7).map(drop);
-    let first = subscribe_until(url, "/v1/views/total", score, |event| event["value"] == 7)?;
+    let first = subscribe_until(url, ("/v1/views/total", ""), score, |event| event["value"] == 7)?;
     ensure!(first["value"] == 0, "{first}");
+
+    let list = json!({"watches": [{"path": "/v1/data/gcounter/unchanged"}, {"path": key}]}).to_string();
+    let first = subscribe_until(url, ("/v1/watch", &list), add, |event| event["changes"][1]["body"]["value"] == 21)?;
+    ensure!(first["changes"][1]["body"]["value"] == 14, "{first}");
     Ok(())
 }
 
-/// Subscribes to `path`, calls `change` after the first event, and reads until an event satisfies
-/// `is_wanted`. Returns the first event. Like a browser, it reconnects when the stream closes,
-/// since Lambda sends one event per stream.
+/// Subscribes to `path`, by POST if there is a body. Calls `change` after the first event, and
+/// reads until an event satisfies `is_wanted`. Returns the first event. Like a browser, it
+/// reconnects when the stream closes, since Lambda sends one event per stream.
 fn subscribe_until(
     url: &str,
-    path: &str,
+    (path, body): (&str, &str),
     change: impl Fn() -> Result<()>,
     is_wanted: impl Fn(&Value) -> bool,
 ) -> Result<Value> {
@@ -46,7 +50,8 @@ fn subscribe_until(
         let mut stream = TcpStream::connect(&address)?;
         stream.set_read_timeout(Some(Duration::from_secs(60)))?;
         let headers = format!("host: {address}\r\naccept: text/event-stream\r\nconnection: close\r\n{last_id}");
-        write!(stream, "GET {path} HTTP/1.1\r\n{headers}\r\n")?;
+        let method = if body.is_empty() { "GET" } else { "POST" };
+        write!(stream, "{method} {path} HTTP/1.1\r\ncontent-length: {}\r\n{headers}\r\n{body}", body.len())?;
         for line in BufReader::new(stream).lines() {
             let line = line?;
             if let Some(id) = line.strip_prefix("id: ") {

@@ -8,7 +8,7 @@ use dayfly_crypto::{
     fingerprint,
 };
 
-use super::group::{self, Group};
+use super::group::{Group, GroupKind};
 use super::watch::{self, WatchList};
 use super::{ApiResponse, CallKind, ExportLine, ValuesPage, header, parse, scope};
 use crate::effect::Effects;
@@ -135,7 +135,7 @@ impl AuthGate {
             };
             if request.method == "POST" && request.path == watch::PATH {
                 WatchList::parse(request)?.authorize(check)?;
-            } else if group::is_group(request) {
+            } else if GroupKind::of(request).is_some() {
                 Group::parse(request)?.authorize(check)?;
             } else {
                 check(request)?;

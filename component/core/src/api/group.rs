@@ -35,11 +35,6 @@ pub struct GroupResults {
     body: Vec<u8>,
 }
 
-/// Returns whether `request` is a group.
-pub fn is_group(request: &Request) -> bool {
-    GroupKind::of(request).is_some()
-}
-
 impl Group {
     pub fn parse(request: &Request) -> Result<Self, RequestError> {
         let kind = GroupKind::of(request).ok_or(RequestError::NoSuchPath)?;
@@ -105,7 +100,7 @@ impl GroupKind {
             return Err(RequestError::BadRequest(reason.into()));
         }
         // A nested group is never parsed, and a call cannot set its own scope.
-        if is_group(request) {
+        if Self::of(request).is_some() {
             return Err(self.unsupported_call());
         }
         let call = super::parse_unscoped(request);

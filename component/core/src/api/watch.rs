@@ -1,6 +1,8 @@
-//! The request and response of `POST /v1/watch`, which watches many reads with one long poll.
+//! The request and response of `POST /v1/watch`, which watches many reads with one long poll
+//! or event stream.
 //!
 //! The client sends the ETag that it has for each read, so any replica can serve its next request.
+//! Each event of a stream is the response that the same request would get at that time.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +10,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::response::RESPONSE_MAX_BYTES;
-use super::{ApiCall, ApiResponse, CallKind, body, routes, token};
+use super::{ApiCall, ApiResponse, CallKind, body, header, routes, token};
 use crate::error::{RequestError, quoted};
 use crate::http::Request;
 use crate::ids::dot::{Seq, WriterId};
@@ -27,6 +29,7 @@ const CURSOR_VALID_MS: u64 = 2_000;
 pub struct WatchList {
     pub watches: Vec<WatchedPath>,
     cursor: Option<WatchCursor>,
+    is_stream: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -50,6 +53,9 @@ pub struct WatchCursor {
 #[derive(Default)]
 pub struct WatchChanges {
     items: Vec<u8>,
+    is_event: bool,
+    /// Whether some watches were left for the next request.
+    pub is_partial: bool,
 }
 
 impl WatchList {
@@ -68,7 +74,13 @@ impl WatchList {
         let mut watches: Vec<WatchedPath> = watches.into_iter().map(parse_object).collect::<Result<_, _>>()?;
         watches.iter_mut().flat_map(|watch| &mut watch.etag).for_each(|etag| *etag = bare_etag(etag).to_owned());
         // A cursor in an unknown format may come from a newer replica, so it is not an error.
-        Ok(Self { watches, cursor: cursor.as_deref().and_then(WatchCursor::parse) })
+        let cursor = cursor.as_deref().and_then(WatchCursor::parse);
+        Ok(Self { watches, cursor, is_stream: header::accepts_events(&request.headers) })
+    }
+
+    /// Begins the response.
+    pub fn changes(&self) -> WatchChanges {
+        WatchChanges { items: Vec::new(), is_event: self.is_stream, is_partial: false }
     }
 
     /// Returns whether the client has just been served by a replica with writes that `store` lacks.
@@ -158,8 +170,13 @@ impl WatchChanges {
     pub fn finish(self, cursor: impl FnOnce() -> Option<WatchCursor>) -> ApiResponse {
         let cursor = (!self.items.is_empty()).then(cursor).flatten();
         let cursor = cursor.map(|it| format!(r#","cursor":"{}-{}""#, it.at.0, token::encode(&it.writers)));
-        let end = format!("]{}}}", cursor.unwrap_or_default());
-        ApiResponse::json(200, [br#"{"changes":["#, &self.items[..], end.as_bytes()].concat())
+        // The same watches would be left out of each further event, so the client must ask again.
+        let more: &[u8] = if self.is_event && self.is_partial { br#","more":true"# } else { b"" };
+        let response = ApiResponse::json(200, [br#"{"changes":["#, &self.items[..], b"]", more].concat());
+        // A stream sends an event when the ETag changes, so that must not cover the cursor.
+        let mut response = if self.is_event { response.with_etag() } else { response };
+        response.body.extend(cursor.unwrap_or_default().bytes().chain(*b"}"));
+        response
     }
 }
 

@@ -1,7 +1,7 @@
 //! Serves `POST /v1/watch`: runs each listed read, and returns those whose responses have changed.
 
 use super::Replica;
-use crate::api::watch::{WatchChanges, WatchCursor, WatchList, WatchedPath, bare_etag};
+use crate::api::watch::{WatchCursor, WatchList, WatchedPath, bare_etag};
 use crate::api::{ApiResponse, CallKind};
 use crate::error::RequestError;
 use crate::time::Turn;
@@ -19,7 +19,7 @@ impl Replica {
         self.follow_changes(0, turn);
         self.watches.collect(&mut self.node.store);
         let is_lagging = list.is_ahead_of(&self.node.store, turn.now);
-        let (mut changes, mut work) = (WatchChanges::default(), 0);
+        let (mut changes, mut work) = (list.changes(), 0);
         for (index, watch) in list.watches.iter().enumerate() {
             if watch.etag.as_ref().is_some_and(|etag| is_lagging || self.watches.is_current(&watch.path, etag)) {
                 continue;
@@ -31,6 +31,7 @@ impl Replica {
             };
             // A value that is too large took as much work as a full response.
             if !changes.push(index, &response) || response.status == 413 || self.is_out_of_budget(work) {
+                changes.is_partial = true;
                 break;
             }
         }

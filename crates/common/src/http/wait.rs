@@ -36,7 +36,7 @@ pub fn write_retry_pauses() -> impl Iterator<Item = Duration> {
 /// The long-poll and streaming options in a request's headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WaitOptions {
-    /// Whether the client requested an event stream.
+    /// Whether the response is an event stream.
     pub stream: bool,
     /// The long-poll timeout from `prefer: wait`, or `None` to respond immediately.
     pub timeout: Option<Duration>,
@@ -49,12 +49,13 @@ pub struct WaitOptions {
 }
 
 impl WaitOptions {
-    /// Parses the options from a request's method and headers. Header names must be in lower case.
-    pub fn of<'h>(method: &str, headers: impl IntoIterator<Item = (&'h str, &'h str)>) -> Self {
+    /// Parses the options of a request. Header names must be in lower case.
+    pub fn of<'h>((method, path): (&str, &str), headers: impl IntoIterator<Item = (&'h str, &'h str)>) -> Self {
+        let can_stream = if path == "/v1/watch" { method == "POST" } else { method == "GET" && path != "/v1/status" };
         let mut waits = Self::default();
         for (name, value) in headers {
             match name {
-                "accept" => waits.stream |= method == "GET" && value.contains(TYPE),
+                "accept" => waits.stream |= can_stream && value.contains(TYPE),
                 "last-event-id" => waits.last_event = Some(value.trim().to_owned()),
                 "prefer" => waits.timeout = waits.timeout.or(timeout(value)),
                 "dayfly-fresh" => waits.is_fresh = true,
@@ -62,12 +63,6 @@ impl WaitOptions {
             }
         }
         Self { timeout: waits.timeout.filter(|_| !waits.is_fresh), ..waits }
-    }
-
-    /// Returns whether the response for this path is an event stream. `/v1/status` is never
-    /// streamed.
-    pub fn is_stream(&self, path: &str) -> bool {
-        self.stream && path != "/v1/status"
     }
 
     /// Returns whether the request waits for a better response than this one. Without a timeout of
@@ -178,7 +173,7 @@ mod tests {
     use super::*;
 
     fn waits(method: &str, headers: &[(&str, &str)]) -> WaitOptions {
-        WaitOptions::of(method, headers.iter().copied())
+        WaitOptions::of((method, "/v1/data/gset/k"), headers.iter().copied())
     }
 
     #[test]
@@ -197,6 +192,8 @@ mod tests {
             }
         );
         assert!(!waits("POST", &all).stream);
+        assert!(WaitOptions::of(("POST", "/v1/watch"), all).stream);
+        assert!(!WaitOptions::of(("GET", "/v1/status"), all).stream);
         for value in ["wait", "wait=", "wait=-1", "wait=soon", "x=1; wait=3"] {
             assert_eq!(waits("GET", &[("prefer", value)]).timeout, None, "{value}");
         }

@@ -66,7 +66,6 @@ impl<H: Host> Driver<H> {
     /// Returns the next task, or `None` when the turn is over. The host then waits for an event or
     /// until [`Driver::due`].
     pub fn next(&mut self, now: Now) -> Option<Task<H>> {
-        self.is_serving_queue = false;
         while let Some(step) = Self::STEPS.get(self.step) {
             match step(self, now) {
                 Next => self.step += 1,
@@ -301,7 +300,6 @@ impl<H: Host> Driver<H> {
             }
         }
         self.idle_since = now.steady;
-        self.is_serving_queue = true;
         self.take_request(position).map_or(Next, |request| More(Task::Invoke(request)))
     }
 

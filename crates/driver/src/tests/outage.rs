@@ -47,21 +47,6 @@ fn connection_is_given_up_only_if_rejections_recur() {
 }
 
 #[test]
-fn waiting_requests_share_a_call_only_while_the_broker_works() {
-    for (is_away, expected) in [(false, vec!["second"]), (true, vec![])] {
-        let mut rig = Rig::started(LONG);
-        if is_away {
-            rig.driver.unlinked(0.0, rig.now());
-            rig.turn();
-        }
-        ["first", "second", "large", "last"].into_iter().for_each(|request| rig.driver.ask(request));
-        assert!(rig.driver.take_following(|_| true, rig.now()).is_empty(), "no request is being served");
-        assert!(matches!(rig.driver.next(rig.now()), Some(Task::Invoke("first"))));
-        assert_eq!(rig.driver.take_following(|request| *request != "large", rig.now()), expected);
-    }
-}
-
-#[test]
 fn own_work_is_not_taken_for_silence_of_the_broker() {
     let mut rig = Rig::started(LONG);
     rig.write("write", 1);

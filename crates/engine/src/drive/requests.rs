@@ -15,13 +15,8 @@ use super::responses::{error_response, no_effects};
 use super::storage::Checkpointer;
 use super::subscription::Watched;
 use super::{EventLoop, LoopExit};
-use crate::contract::{Effects, PipelineReply, Request, Response};
+use crate::contract::{Request, Response};
 use crate::options::Confirm;
-
-/// The most requests in one call of the component.
-const PIPELINE_MAX: usize = 32;
-/// A larger request gains nothing from sharing a call, and would delay the others.
-const PIPELINED_BODY_MAX: usize = 4 << 10;
 
 /// A request that the host has admitted, and that gets a single response.
 struct AdmittedRequest {
@@ -49,40 +44,15 @@ impl EventLoop {
         queueing.ask(driver, invocation, || clock.now());
     }
 
-    /// Serves a request, together with those that wait behind it and can share its call.
-    pub(super) fn invoke(&mut self, first: QueuedInvocation) -> Result<(), LoopExit> {
-        let following = self.take_following(&first);
-        let mut admitted = Vec::with_capacity(1 + following.len());
-        for invocation in std::iter::once(first).chain(following) {
-            admitted.extend(self.admit_or_serve(invocation)?);
-        }
-        if admitted.is_empty() {
-            return Ok(());
-        }
-        let (responses, effects) = self.call_component(&admitted)?;
-        self.component.take_after(effects, |component| {
-            let mut admitted = admitted.into_iter();
-            for (response, request) in responses.into_iter().zip(&mut admitted) {
-                request.complete(response, component, &mut self.storage);
-            }
-            for request in admitted.rev() {
-                component.driver.put_back(request.into_queued());
-            }
-        });
+    /// Serves a request.
+    pub(super) fn invoke(&mut self, invocation: QueuedInvocation) -> Result<(), LoopExit> {
+        let Some(admitted) = self.admit_or_serve(invocation)? else { return Ok(()) };
+        admitted.set_taken(true);
+        let mut response = self.component.instance.invoke(&admitted.request)?;
+        self.storage.complete_status(&admitted.request, &mut response);
+        let effects = std::mem::replace(&mut response.effects, no_effects());
+        self.component.take_after(effects, |component| admitted.complete(response, component, &mut self.storage));
         Ok(())
-    }
-
-    fn take_following(&mut self, first: &QueuedInvocation) -> Vec<QueuedInvocation> {
-        let DrivenInstance { driver, clock, .. } = &mut self.component;
-        if !fits_pipeline(first) {
-            return Vec::new();
-        }
-        let mut count = 1;
-        let accepts = |next: &QueuedInvocation| {
-            count += 1;
-            count <= PIPELINE_MAX && fits_pipeline(next)
-        };
-        driver.take_following(accepts, clock.now())
     }
 
     /// Returns the request if the component must get it, and otherwise serves or rejects it.
@@ -110,20 +80,6 @@ impl EventLoop {
             }
         }
         Ok(None)
-    }
-
-    /// Returns the responses to the first requests, and the effects of them all.
-    fn call_component(&mut self, admitted: &[AdmittedRequest]) -> Result<(Vec<Response>, Effects), LoopExit> {
-        admitted.iter().for_each(|request| request.set_taken(true));
-        if let [AdmittedRequest { request, .. }] = admitted {
-            let mut response = self.component.instance.invoke(request)?;
-            self.storage.complete_status(request, &mut response);
-            let effects = std::mem::replace(&mut response.effects, no_effects());
-            return Ok((vec![response], effects));
-        }
-        let requests: Vec<&Request> = admitted.iter().map(|admitted| &admitted.request).collect();
-        let (replies, effects) = self.component.instance.invoke_pipeline(&requests)?;
-        Ok((replies.into_iter().map(to_response).collect(), effects))
     }
 }
 
@@ -165,15 +121,4 @@ impl AdmittedRequest {
             taken.store(is_taken, Ordering::SeqCst);
         }
     }
-}
-
-/// Returns whether this is a small read or write of one key.
-fn fits_pipeline(QueuedInvocation { request, reply, .. }: &QueuedInvocation) -> bool {
-    matches!(reply, ResponseChannel::Once(_))
-        && request.path.starts_with("/v1/data/")
-        && request.body.len() <= PIPELINED_BODY_MAX
-}
-
-fn to_response(PipelineReply { status, headers, body, after }: PipelineReply) -> Response {
-    Response { status, headers, body, after, effects: no_effects() }
 }

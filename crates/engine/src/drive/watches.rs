@@ -218,7 +218,7 @@ impl WatchedReads {
 fn sharing_key(component: &mut DrivenInstance, request: &Request) -> Result<SharingKey, LoopExit> {
     let Request { method, path, query, headers, body } = request;
     let (tokens, others): (Vec<_>, Vec<_>) = headers.iter().cloned().partition(|(name, _)| name == SESSION_HEADER);
-    let is_stream = WaitOptions::of(method, headers.iter().map(|(name, value)| (&**name, &**value))).stream;
+    let is_stream = WaitOptions::of((method, path), headers.iter().map(|(name, value)| (&**name, &**value))).stream;
     let omits_token = is_stream && !tokens.is_empty() && is_satisfied(component, tokens)?;
     let headers = if omits_token { &others } else { headers };
     Ok(SharingKey { request: format!("{method} {path}?{query} {headers:?} {body:?}"), omits_token })

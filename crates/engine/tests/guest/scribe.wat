@@ -38,20 +38,13 @@
   (func (export "dayfly:replica/log-check@0.1.0#doubt") (result i32) (call $effects))
 
   ;; Returns the response record at offset 1200. Its effects start at byte 40.
-  (func $respond (result i32)
+  (func (export "dayfly:replica/api@0.1.0#invoke")
+    (param i32 i32 i32 i32 i32 i32 i32 i32 i32 i32) (result i32)
     (global.set $top (i32.const 4096))
     (i32.store8 (i32.const 1267) (i32.eqz (global.get $ended)))
     (i32.store16 (i32.const 1200)
       (i32.add (i32.add (i32.const 200) (global.get $bodies)) (i32.mul (global.get $ended) (i32.const 2000))))
     (i32.const 1200))
-  (func (export "dayfly:replica/api@0.1.0#invoke")
-    (param i32 i32 i32 i32 i32 i32 i32 i32 i32 i32) (result i32) (call $respond))
-
-  ;; Responds only to the first request. The list of replies directly precedes the effects record.
-  (func (export "dayfly:replica/pipeline@0.1.0#invoke") (param i32 i32) (result i32)
-    (i32.store (i32.const 1016) (call $respond))
-    (i32.store (i32.const 1020) (i32.const 1))
-    (i32.sub (call $effects) (i32.const 8)))
 
   (func (export "dayfly:replica/checkpoint@0.1.0#save") (param i64) (result i32) (i32.const 1400))
   (func (export "dayfly:replica/checkpoint@0.1.0#load") (param i32 i32) (result i32) (i32.const 1504))

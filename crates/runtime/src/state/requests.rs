@@ -167,7 +167,7 @@ impl OpenRequest {
 
     pub fn is_watch(&self) -> bool {
         let Request { path, headers, .. } = &*self.request;
-        self.waits.is_stream(path)
+        self.waits.stream
             || self.waits.timeout.is_some() && (is_poll(path) || header(headers, "if-none-match").is_some())
     }
 }

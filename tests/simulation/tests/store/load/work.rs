@@ -32,9 +32,45 @@ fn watched_ranks_share_their_scan() {
 }
 
 #[test]
+fn sizes_and_rankings_need_no_scan_between_writes() {
+    let mut cluster = leaderboard();
+    for first in (0..PLAYERS).step_by(500) {
+        let players = || first..first + 500;
+        let scores = players().map(|n| json!({"type": "gcounter", "key": format!("p/{n}"), "increment": 1 + n}));
+        cluster.ok("POST", "/v1/batch", &scores.collect());
+        cluster.ok("POST", "/v1/data/orset/online", &json!({"add": players().collect::<Value>(), "expires_in": 60}));
+    }
+    let reads = [
+        ("/v1/data/map/board?size=true", "/size", json!(PLAYERS + 1)),
+        ("/v1/data/map/board?top=10", "/top/0/field", json!("new")),
+        ("/v1/data/map/board?rank=p0", "/rank", json!(PLAYERS + 1)),
+        ("/v1/data?prefix=p/&top=10", "/values/0/key", json!("p/new")),
+        ("/v1/data?prefix=p/&rank=p/0", "/rank", json!(PLAYERS + 1)),
+        ("/v1/data/orset/online?size=true", "/size", json!(PLAYERS - 1)),
+    ];
+    reads.iter().for_each(|(target, ..)| drop(cluster.get(target)));
+    cluster.ok("POST", "/v1/data/map/board", &json!({"update": {"new": {"type": "gcounter", "increment": 9_000}}}));
+    cluster.ok("POST", "/v1/data/gcounter/p%2Fnew", &json!({"increment": 9_000}));
+    cluster.ok("POST", "/v1/data/orset/online", &json!({"add": [7], "expires_in": 1}));
+    cluster.advance(2_000);
+    for (target, pointer, expected) in reads {
+        assert_eq!(cluster.get(target).pointer(pointer), Some(&expected), "{target}");
+        let visits = cluster.replica(0).store().visits();
+        assert!(visits < 100, "{target} has visited {visits} cells and entries");
+    }
+}
+
+#[test]
 fn watch_leaves_further_scans_to_the_next_request() {
-    let changes = watch(&mut leaderboard(), |n| format!("top={}", 1 + n % 3));
+    let mut cluster = StoreHarness::new(1, &config());
+    for first in (0..5_000).step_by(1_000) {
+        cluster.ok("POST", "/v1/data/rwset/removed", &json!({"remove": (first..first + 1_000).collect::<Vec<_>>()}));
+    }
+    let watches: Value = (1..=1_000).map(|n| json!({"path": format!("/v1/data/rwset/removed?limit={n}")})).collect();
+    let changes = cluster.ok("POST", "/v1/watch", &json!({"watches": watches}))["changes"].as_array().unwrap().clone();
     assert!((1..500).contains(&changes.len()), "{} reads in one request", changes.len());
+    let stream = request("POST", "/v1/watch", &json!({"watches": watches}), &[("accept", "text/event-stream")]);
+    assert_eq!(json_of(&cluster.send(0, &stream))["more"], true);
 }
 
 #[test]
