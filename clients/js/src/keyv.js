@@ -12,12 +12,15 @@ import { confirmed, urgent } from "./calls/policy.js";
 /**
  * @typedef {import("./cache/cache-entries.js").Stored} Stored
  * @typedef {import("../index.js").BatchChange} BatchChange
+ * @typedef {import("./calls/claims.js").Turn} Turn
  * @typedef {{key: string, value: unknown, ttl?: number}} KeyvEntry
  * @typedef {{entry: KeyvEntry, errors?: Promise<Map<string, Error>>}} QueuedSet
  */
 
 /** This many values of the maximum size fit in one response. */
-const KEYS_PER_REQUEST = 32;
+const LARGE_VALUES_MAX = 32;
+/** The server's limit for one read. */
+const KEYS_MAX = 1000;
 /** A text of this length fits in a value, however it is escaped. */
 const SHORT_TEXT_MAX = 10_000;
 
@@ -30,8 +33,10 @@ function isSmall(/** @type {BatchChange} */ operation) {
   );
 }
 
-function isShortText(/** @type {unknown} */ value) {
-  return typeof value === "string" && value.length <= SHORT_TEXT_MAX;
+/** Returns whether a set stores its value as it is, so that other calls can share its outcome. */
+function isMergeable(/** @type {KeyvEntry | undefined} */ entry) {
+  const { value, ttl = 0 } = entry ?? {};
+  return typeof value === "string" && value.length <= SHORT_TEXT_MAX && ttl >= 0 && !isEdgeRuntime();
 }
 
 /** Keyv 5 sets the property `namespace`. Keyv 6 puts its namespace into the keys instead. */
@@ -74,13 +79,16 @@ export class KeyvDayfly {
 
   async get(/** @type {string} */ key) {
     const register = this.#register(key);
-    const stored = await this.#inOrder([register.key], READ, (queuedMs) => register.get(asStep(this.#read, queuedMs)));
+    // A read between two queued sets would keep them from merging. It gets the value of the first.
+    const { entry, errors } = this.#queuedSets.get(register.key) ?? {};
+    if (isMergeable(entry) && (await errors?.catch(() => {}))?.size === 0) return entry?.value;
+    const stored = await this.#inOrder([register.key], READ, (turn) => register.get(asStep(this.#read, turn)));
     return this.#unpack(key, stored);
   }
 
   async getMany(/** @type {string[]} */ keys) {
     const names = keys.map((key) => this.#name(key));
-    const found = await this.#inOrder(names, READ, (queuedMs) => this.#readAll(names, queuedMs));
+    const found = await this.#inOrder(names, READ, (turn) => this.#readAll(names, turn));
     return Promise.all(found.map((stored, at) => this.#unpack(keys[at], stored)));
   }
 
@@ -102,7 +110,7 @@ export class KeyvDayfly {
   async setMany(/** @type {KeyvEntry[]} */ entries) {
     const names = entries.map(({ key }) => this.#name(key));
     const byName = new Map(entries.map((entry, at) => [names[at], entry]));
-    const errors = await this.#inOrder(names, undefined, (queuedMs) => this.#store(byName, queuedMs));
+    const errors = await this.#inOrder(names, undefined, (turn) => this.#store(byName, turn));
     return names.map((name) => !errors.has(name));
   }
 
@@ -123,7 +131,7 @@ export class KeyvDayfly {
   }
 
   async #clear() {
-    const filter = /** @type {const} */ ({ prefix: this.#scope(), type: "lwwregister", limit: KEYS_PER_REQUEST });
+    const filter = /** @type {const} */ ({ prefix: this.#scope(), type: "lwwregister", limit: LARGE_VALUES_MAX });
     /** @type {string | undefined} */
     let after;
     do {
@@ -147,7 +155,7 @@ export class KeyvDayfly {
    * @template T
    * @param {string[]} names
    * @param {string | undefined} mode
-   * @param {(queuedMs: number) => Promise<T>} task
+   * @param {(turn: Turn) => Promise<T>} task
    */
   #inOrder(names, mode, task) {
     for (const name of names) this.#queuedSets.delete(name);
@@ -158,7 +166,7 @@ export class KeyvDayfly {
   /** Replaces the value of a queued set if possible, so that a stampede on a key takes two writes. */
   #setOne(/** @type {string} */ name, /** @type {KeyvEntry} */ entry) {
     const earlier = this.#queuedSets.get(name);
-    if (earlier?.errors && isShortText(earlier.entry.value) && isShortText(entry.value) && !isEdgeRuntime()) {
+    if (earlier?.errors && isMergeable(earlier.entry) && isMergeable(entry)) {
       earlier.entry = entry;
       return earlier.errors;
     }
@@ -166,26 +174,36 @@ export class KeyvDayfly {
     const set = { entry };
     const forget = () => this.#queuedSets.get(name) === set && this.#queuedSets.delete(name);
     let hasBegun = false;
-    set.errors = this.#inOrder([name], undefined, (queuedMs) => {
+    set.errors = this.#inOrder([name], undefined, (turn) => {
       hasBegun = true;
       forget();
-      return this.#store(new Map([[name, set.entry]]), queuedMs);
+      return this.#store(new Map([[name, set.entry]]), turn);
     }).finally(forget);
     if (!hasBegun) this.#queuedSets.set(name, set);
     return set.errors;
   }
 
-  async #readAll(/** @type {string[]} */ names, /** @type {number} */ queuedMs) {
+  /**
+   * @param {string[]} names
+   * @param {Turn} turn
+   * @returns {Promise<(Stored | null | undefined)[]>}
+   */
+  async #readAll(names, turn, perRequest = KEYS_MAX) {
     const found = [];
-    for (let at = 0; at < names.length; at += KEYS_PER_REQUEST) {
-      const registers = names.slice(at, at + KEYS_PER_REQUEST).map((name) => this.#db.lwwregister(name));
-      found.push(...(await this.#db.read(registers, asStep(this.#read, queuedMs))).values);
+    try {
+      for (let at = 0; at < names.length; at += perRequest) {
+        const keys = names.slice(at, at + perRequest).map((key) => /** @type {const} */ ({ type: "lwwregister", key }));
+        found.push(...(await this.#db.read(keys, asStep(this.#read, turn))).values);
+      }
+    } catch (error) {
+      if (error.code !== "answer_too_large" || perRequest === LARGE_VALUES_MAX) throw error;
+      return this.#readAll(names, turn, LARGE_VALUES_MAX);
     }
     return /** @type {(Stored | null | undefined)[]} */ (found);
   }
 
   /** Returns the error of each entry that is too large or has no room. Any other error rejects. */
-  async #store(/** @type {Map<string, KeyvEntry>} */ entries, /** @type {number} */ queuedMs) {
+  async #store(/** @type {Map<string, KeyvEntry>} */ entries, /** @type {Turn} */ turn) {
     /** @type {Map<string, Error>} */
     const errors = new Map();
     const fail = (/** @type {string[]} */ names, /** @type {any} */ error) => {
@@ -199,7 +217,7 @@ export class KeyvDayfly {
     for (const areSmall of [true, false]) {
       for (const batch of inBatches(operations.filter((it) => isSmall(it) === areSmall))) {
         const names = batch.map(({ key }) => key);
-        await this.#eviction.write(batch, areSmall, queuedMs).catch((error) => fail(names, error));
+        await this.#eviction.write(batch, areSmall, turn).catch((error) => fail(names, error));
       }
     }
     return errors;
@@ -208,8 +226,8 @@ export class KeyvDayfly {
   /** Returns whether each entry existed. */
   #deleteAll(/** @type {string[]} */ keys) {
     const names = keys.map((key) => this.#name(key));
-    return this.#inOrder(names, undefined, async (queuedMs) => {
-      const found = await this.#readAll(names, queuedMs);
+    return this.#inOrder(names, undefined, async (turn) => {
+      const found = await this.#readAll(names, turn);
       await this.#delete(names);
       return found.map((stored) => (stored?.deflated ?? stored?.value) !== undefined);
     });

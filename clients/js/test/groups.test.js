@@ -37,12 +37,21 @@ test("concurrent calls", async (t) => {
     assert.notEqual(db.session.export(), "");
   });
 
-  await t.test("go alone if they are alone, if they must wait, or if grouping is off", async () => {
+  await t.test("share a lease for a bounded counter, and go alone if it cannot cover them all", async () => {
+    const { db, paths } = spy(url);
+    const tickets = db.bcounter("tickets");
+    await tickets.increment(5);
+    assert.deepEqual([await Promise.all(times(3, () => tickets.decrement())), paths.length], [[4, 3, 2], 2]);
+    const sales = await Promise.allSettled(times(3, () => tickets.decrement()));
+    assert.deepEqual(sales.map(({ value, reason }) => reason?.code ?? value).sort(), [0, 1, "insufficient"]);
+  });
+
+  await t.test("go alone if they are alone, if only they may wait, or if grouping is off", async () => {
     const { db, paths } = spy(url);
     await db.bcounter("stock").increment(2);
     const sale = () => db.batch([{ type: "bcounter", key: "stock", decrement: 1 }]);
     await Promise.all([sale(), db.gcounter("b").increment()]);
-    assert.deepEqual(paths, ["/v1/data/bcounter/stock", "/v1/group/writes", "/v1/batch"]);
+    assert.deepEqual(paths, ["/v1/data/bcounter/stock", "/v1/batch", "/v1/data/gcounter/b"]);
     assert.equal(await db.bcounter("stock").get(), 1);
     const single = spy(url, { grouping: false });
     await Promise.all(times(3, () => single.db.gcounter("b").get()));

@@ -74,6 +74,31 @@ test("the queue of a key", async (t) => {
     assert.deepEqual([paths.length, await cache.get("hot")], [2, "99"]);
   });
 
+  await t.test("merges cache writes that have reads between them", async () => {
+    const { db, paths, release } = stalled(url);
+    const cache = new KeyvDayfly(db);
+    release();
+    const reads = times(100, (index) => Promise.all([cache.set("mixed", `${index}`), cache.get("mixed")]));
+    const values = (await Promise.all(reads)).map(([, value]) => value);
+    assert.deepEqual([values, paths.length], [times(100, String), 3]);
+  });
+
+  await t.test("reads many cache entries in one request, or in several if they are large", async () => {
+    const { db, paths, release } = stalled(url);
+    const cache = new KeyvDayfly(db);
+    release();
+    for (const [length, requests] of [
+      [10, 1],
+      [60_000, 5],
+    ]) {
+      const entries = times(100, (index) => ({ key: `many/${index}`, value: `${index}`.padEnd(length) }));
+      await cache.setMany(entries);
+      paths.length = 0;
+      const values = await cache.getMany(entries.map(({ key }) => key));
+      assert.deepEqual([values, paths.length], [entries.map(({ value }) => value), requests]);
+    }
+  });
+
   await t.test("counts against a deadline, and outlives calls that fail in it", async () => {
     const [{ db, release }, stop] = [stalled(url), new AbortController()];
     const register = db.lwwregister("failing");

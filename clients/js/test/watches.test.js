@@ -17,20 +17,25 @@ const end = (watches) => Promise.all(watches.map((watch) => watch.return()));
 
 /** A proxy that counts open requests. With `status`, it acts like a server without `/v1/watch`. */
 async function relay(t, target, status) {
-  const seen = { open: 0, polls: 0, changes: 0 };
+  const seen = { open: 0, polls: 0, streams: 0, changes: 0 };
   seen.url = await serve(t, async (request, response) => {
     const [stop, { method, headers }] = [new AbortController(), request];
     seen.open++;
     response.on("close", () => (seen.open--, stop.abort()));
-    const isPoll = request.url === "/v1/watch";
-    seen.polls += isPoll;
+    const isStream = request.url === "/v1/watch" && headers.accept === "text/event-stream";
+    const isPoll = request.url === "/v1/watch" && !isStream;
+    [seen.polls, seen.streams] = [seen.polls + isPoll, seen.streams + isStream];
     if (isPoll && status) return response.writeHead(status).end('{"error":{"code":"no_such_path","message":""}}');
     try {
       const body = method === "GET" ? undefined : Buffer.concat(await request.toArray());
       const result = await fetch(target + request.url, { method, headers, body, signal: stop.signal });
       if (isPoll && result.ok) seen.changes += (await result.clone().json()).changes.length;
       response.writeHead(result.status, Object.fromEntries(result.headers)).flushHeaders();
-      for await (const chunk of result.body ?? []) response.write(chunk);
+      for await (const chunk of result.body ?? []) {
+        if (isStream && seen.buffersStreams) continue;
+        if (isStream) seen.changes += Buffer.from(chunk).toString().split('{"index":').length - 1;
+        response.write(chunk);
+      }
       response.end();
     } catch {
       response.destroy();
@@ -65,6 +70,32 @@ test("watches", async (t) => {
     await assert.rejects(total.next(), { code: "no_such_view" });
     await end(watches);
     await eventually(() => assert.equal(seen.open, 0));
+  });
+
+  await t.test("need no request per change, and see a value that returns to an earlier one", async (t) => {
+    const seen = await relay(t, url);
+    const [db, register] = [client(seen.url), writer.lwwregister("streamed/3")];
+    const watches = times(10, (at) => db.lwwregister(`streamed/${at}`).watch());
+    await nextOfAll(watches);
+    for (const value of [...times(50, (at) => at + 1), null, 1]) {
+      const [received] = await Promise.all([next(watches[3]), value ? register.set(value) : register.delete()]);
+      assert.equal(received, value);
+    }
+    assert.ok(seen.polls + seen.streams < 20, `${seen.polls} polls and ${seen.streams} streams`);
+    await end(watches);
+  });
+
+  await t.test("poll behind a proxy that buffers streams", async (t) => {
+    const seen = Object.assign(await relay(t, url), { buffersStreams: true });
+    const db = client(seen.url);
+    const watches = times(2, () => db.gcounter("buffered").watch());
+    await nextOfAll(watches);
+    for (const count of [1, 2, 3]) {
+      const [values] = await Promise.all([nextOfAll(watches), writer.gcounter("buffered").increment()]);
+      assert.deepEqual(values, [count, count]);
+    }
+    assert.equal(seen.streams, 1);
+    await end(watches);
   });
 
   await t.test("exceed the limits of one request and one response", async () => {

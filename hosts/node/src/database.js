@@ -112,8 +112,8 @@ export class Dayfly extends Client {
 
   async #close(/** @type {number} */ timeoutMs) {
     const end = steadyMs() + timeoutMs;
-    // Calls that are still queued after that fail with `closed`.
-    await within(timeoutMs, undefined, this.#local.flushCalls()).catch(() => {});
+    // In an outage the calls do not finish, and the replica needs time to save its data.
+    await within(timeoutMs / 2, undefined, this.#local.flushCalls()).catch(() => {});
     if (this.#host.isStopped) return;
     this.#local.close();
     this.#host.leave(Math.max(1, end - steadyMs()));

@@ -22,7 +22,7 @@ export class LocalReplica {
   /** @type {(isFailure: boolean) => void} */
   onClose = () => {};
   /** @type {(() => Promise<void> | undefined) | undefined} */
-  whenUnblocked;
+  whenIdle;
   #host;
   #cache;
   #isClosed = false;
@@ -46,15 +46,10 @@ export class LocalReplica {
     host.once("stopped", () => this.close());
   }
 
-  /** Lets the calls that have been made reach the replica, including those behind others on their key. */
+  /** Waits for the calls that have been made. One may need several requests, or wait for others. */
   async flushCalls() {
     await nextTurn();
-    const unblocked = this.whenUnblocked?.();
-    if (!unblocked) return;
-    await unblocked;
-    // The last call joins a group in this turn, which may be sent in the next.
-    await nextTurn();
-    await nextTurn();
+    await this.whenIdle?.();
   }
 
   /** Ends the watches and rejects further calls. */

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { KeyvDayfly } from "dayfly-embedded/keyv";
 import { Sessions } from "dayfly-embedded/sessions";
 import { checkPrograms } from "../../../clients/js/test/programs.js";
 import { Host } from "../src/host.js";
@@ -39,7 +40,7 @@ test("closing sends a renewal that nothing waits for", async (t) => {
   assert.ok(expiresAt > Date.now() + 3_600_000);
 });
 
-test("closing sends the hits that are waiting for a batch", async (t) => {
+test("closing sends the hits that are waiting for a group", async (t) => {
   const cluster = newCluster();
   const clients = [await open(t, { ...PATIENT, ...cluster }), await open(t, { ...PATIENT, ...cluster })];
   const [limiter, other] = clients.map((db) => db.limiter("api", { limit: 100, windowMs: 600_000 }));
@@ -67,7 +68,7 @@ for (const [name, call, expected] of [
   [
     "hits",
     (db, id) => db.limiter("a", { limit: 9, windowMs: 1e6 }).hit(id),
-    ["/v1/data/pncounter?key=a%2Fk0", "/v1/batch"],
+    ["/v1/data/pncounter?key=a%2Fk0", "/v1/group/writes"],
   ],
 ]) {
   test(`${name} from separate callbacks of one turn of the event loop share a request`, async (t) => {
@@ -80,3 +81,11 @@ for (const [name, call, expected] of [
     assert.deepEqual(targets, expected);
   });
 }
+
+test("an invocation ends only after all requests of a call that it did not await", async (t) => {
+  const cluster = newCluster();
+  const [db, other] = [await open(t, { ...cluster, scheduling: "invocations" }), await open(t, cluster)];
+  const entries = times(20, (index) => ({ key: `${index}`, value: "x".repeat(30_000) }));
+  await db.invocation(() => void new KeyvDayfly(db, PATIENT).setMany(entries))();
+  assert.equal(await other.count({ prefix: "keyv/" }, { fresh: true }), 20);
+});

@@ -2,7 +2,7 @@ import { bindMethods } from "../base/bind.js";
 import { checkOptions } from "../base/error.js";
 import { keepsRunning } from "../base/platform.js";
 import { TOKEN_CACHE, TokenCache } from "../calls/access-token.js";
-import { AS_ONE_CALL, distinct, IN_ORDER, modeOf, READ } from "../calls/claims.js";
+import { distinct, IN_ORDER, modeOf, READ } from "../calls/claims.js";
 import { FRESH, FRESH_HEADER, isDataPath } from "../calls/fresh.js";
 import { KEEPS_RUNNING, WITH_DEADLINES } from "../calls/policy.js";
 import { CALL_OPTIONS, query, READ_OPTIONS, Transport, WRITE_OPTIONS } from "../calls/transport.js";
@@ -74,7 +74,6 @@ export class Dayfly {
     });
     Object.defineProperty(this, ON_WRITE, { value: this.#onWrite.bind(this) });
     Object.defineProperty(this, IN_ORDER, { value: this.#transport.inOrder.bind(this.#transport) });
-    Object.defineProperty(this, AS_ONE_CALL, { value: this.#transport.asOneCall.bind(this.#transport) });
     Object.defineProperty(this, KEEPS_RUNNING, { value: keepsRunning() && !options[LOCAL]?.mayFreeze });
     Object.defineProperty(this, INTERNAL_COUNTER, {
       value: (/** @type {string} */ key) => new Counter(this.#transport, "pncounter", key, () => 0, true),

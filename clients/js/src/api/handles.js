@@ -4,7 +4,7 @@ import { bindMethods } from "../base/bind.js";
 import { checkOptions, valueUnread } from "../base/error.js";
 import { stringify } from "../base/json.js";
 import { asStep, modeOf, READ } from "../calls/claims.js";
-import { QUEUED_MS } from "../calls/policy.js";
+import { TURN } from "../calls/policy.js";
 import { CALL_OPTIONS, query, READ_OPTIONS, segment, WRITE_OPTIONS } from "../calls/transport.js";
 import { watch, WATCH_OPTIONS } from "../watches/watch.js";
 import { readRest, readWhole } from "./pages.js";
@@ -85,8 +85,8 @@ class Handle {
   async ttls(/** @type {Options} */ options = {}) {
     checkOptions(options, READ_OPTIONS);
     // A later write must not change the key between two pages.
-    return this.#transport.inOrder([{ key: this.key, mode: READ }], options, async (queuedMs) => {
-      const step = asStep(options, queuedMs);
+    return this.#transport.inOrder([{ key: this.key, mode: READ }], options, async (turn) => {
+      const step = asStep(options, turn);
       const ttls = [];
       for (let /** @type {string | undefined} */ after = ""; after !== undefined;) {
         const { json } = await this._ask({ ttls: true, after }, step);
@@ -122,9 +122,14 @@ class Handle {
   _ask(/** @type {Query} */ parameters, /** @type {Options} */ options = {}) {
     checkOptions(options, "until" in parameters ? CALL_OPTIONS : READ_OPTIONS);
     const read = (/** @type {Options} */ step) => readWhole(this.#transport, this.#path, parameters, step);
-    if ("until" in parameters || options[QUEUED_MS] !== undefined) return read(options);
+    if ("until" in parameters || options[TURN]) return read(options);
     // If the value needs pages, the first request fails, and the later writes wait for all of them.
-    return this.#transport.asOneCall([{ key: this.key, mode: READ }], options, read);
+    return this.#transport.inOrder(
+      [{ key: this.key, mode: READ }],
+      options,
+      (turn) => read(asStep(options, turn)),
+      true,
+    );
   }
 
   /**
@@ -155,16 +160,6 @@ class Handle {
       { method: "POST", path: this.#path, body, write: true, prefer, claims, readRest },
       options,
     );
-  }
-
-  /**
-   * Counts a rate limiter's hit, in one write with concurrent ones if possible.
-   * @param {import("../calls/hit-batches.js").Hit} hit
-   * @param {Options} options
-   * @returns {Promise<import("../calls/hit-batches.js").Count | undefined> | undefined}
-   */
-  _hitInBatch(hit, options) {
-    return this.#transport.hitBatches()?.add({ key: this.key, path: this.#path }, hit, options);
   }
 
   async #readRest(/** @type {ValueBody} */ json, /** @type {Options} */ { signal, deadlineMs }) {

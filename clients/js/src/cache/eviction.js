@@ -5,7 +5,7 @@
 // entries. Small ones may take that percentage of the room that other data leaves, and are evicted
 // last.
 
-import { asStep } from "../calls/claims.js";
+import { asStep, IMMEDIATE } from "../calls/claims.js";
 import { bestEffort, STORE_PERCENT, urgent } from "../calls/policy.js";
 import { inBatches } from "./cache-entries.js";
 
@@ -129,12 +129,12 @@ export class Eviction {
    * The caller must have claimed its keys.
    * @param {BatchChange[]} batch
    * @param {boolean} isSmall
-   * @param {number} queuedMs
+   * @param {import("../calls/claims.js").Turn} turn
    */
-  async write(batch, isSmall, queuedMs) {
+  async write(batch, isSmall, turn) {
     const kind = isSmall ? "small" : "large";
-    const attempt = () => this.#attempt(batch, kind, 0);
-    const rejection = await this.#attempt(batch, kind, queuedMs);
+    const attempt = () => this.#attempt(batch, kind);
+    const rejection = await this.#attempt(batch, kind, turn);
     if (!rejection) return;
     const error = await this.#caches.inTurn(async () => {
       if (performance.now() < this.#pausedUntil[kind]) return rejection;
@@ -147,13 +147,9 @@ export class Eviction {
     if (error) throw error;
   }
 
-  async #attempt(
-    /** @type {BatchChange[]} */ batch,
-    /** @type {"small" | "large"} */ kind,
-    /** @type {number} */ queuedMs,
-  ) {
+  async #attempt(/** @type {BatchChange[]} */ batch, /** @type {"small" | "large"} */ kind, turn = IMMEDIATE) {
     const percent = kind === "small" && performance.now() < this.#small.until ? this.#small.percent : this.#percent;
-    const error = await fullness(this.#db.batch(batch, asStep({ ...this.#write, [STORE_PERCENT]: percent }, queuedMs)));
+    const error = await fullness(this.#db.batch(batch, asStep({ ...this.#write, [STORE_PERCENT]: percent }, turn)));
     if (!error) this.#pausedUntil[kind] = 0;
     return error;
   }

@@ -1,11 +1,15 @@
 // Says which calls on a key must wait for each other.
 
-import { QUEUED_MS } from "./policy.js";
+import { TURN } from "./policy.js";
 
 /**
  * @typedef {object} Claim A call's use of one key. Keys of different types share a name's queue.
  * @property {string} key
  * @property {string} [mode] Calls with the same mode commute. One without a mode commutes with none.
+ *
+ * @typedef {object} Turn The place of a task on its keys. Each of its calls carries it.
+ * @property {number} queuedMs What the queue has already taken of the deadline.
+ * @property {import("./order.js").Ticket} [ticket] Present until a call takes over the waiting.
  *
  * @typedef {import("../api/handles.js").Wire} Wire
  */
@@ -15,46 +19,35 @@ export const COUNT = "count";
 /** The mode of a bounded counter's decrement, which may have to wait for a counter lease. */
 export const TAKE = "take";
 
-/** The keys of internal methods of the client; see `inOrder` and `asOneCall`. */
+/** The key of an internal method of the client; see `inOrder`. */
 export const IN_ORDER = Symbol.for("dayfly.inOrder");
-export const AS_ONE_CALL = Symbol.for("dayfly.asOneCall");
+/** @type {Turn} That of a task that has not waited. */
+export const IMMEDIATE = { queuedMs: 0 };
 
 /**
- * Runs a task of several calls as one call on the claimed keys. Each of them needs the option
- * `QUEUED_MS`, or it would wait for the task itself.
+ * Runs a task of several calls as one call on the claimed keys. Each of them needs the options from
+ * `asStep`, or it would wait for the task itself.
  * @template T
  * @param {object} db
  * @param {Claim[]} claims
  * @param {import("./policy.js").Options} options The deadline and signal of the wait.
- * @param {(queuedMs: number) => Promise<T>} task
+ * @param {(turn: Turn) => Promise<T>} task
+ * @param {boolean} startsAtOnce For a task that takes effect with its first call. That call then
+ *   does the waiting, and may share a group with earlier and later calls.
  * @returns {Promise<T>}
  */
-export function inOrder(db, claims, options, task) {
-  return Reflect.get(db, IN_ORDER)(claims, options, task);
+export function inOrder(db, claims, options, task, startsAtOnce = false) {
+  return Reflect.get(db, IN_ORDER)(claims, options, task, startsAtOnce);
 }
 
 /**
- * Like `inOrder`, for a task that takes effect with its first request. That request may share a
- * group with earlier and later calls, so the task starts at once. It must use the given options.
- * @template T
- * @param {object} db
- * @param {Claim[]} claims
- * @param {import("./policy.js").Options} options
- * @param {(options: import("./policy.js").Options) => Promise<T>} task
- * @returns {Promise<T>}
- */
-export function asOneCall(db, claims, options, task) {
-  return Reflect.get(db, AS_ONE_CALL)(claims, options, task);
-}
-
-/**
- * Returns the options of a step of `inOrder`.
+ * Returns the options of a call that is part of a task.
  * @template {import("./policy.js").Options} T
  * @param {T} options
  * @returns {T}
  */
-export function asStep(options, queuedMs = 0) {
-  return options[QUEUED_MS] === queuedMs ? options : { ...options, [QUEUED_MS]: queuedMs };
+export function asStep(options, turn = IMMEDIATE) {
+  return options[TURN] === turn ? options : { ...options, [TURN]: turn };
 }
 
 /** Combines the claims on each key into one. */

@@ -30,6 +30,7 @@ import { Session } from "./session.js";
  * @property {boolean} [isUrgent]
  * @property {boolean} [acceptIncomplete]
  * @property {boolean} [mayGroup] Whether its next attempt may share a request with other calls.
+ * @property {boolean} [lingers] Whether its group waits briefly for further calls.
  * @property {import("../wire/connections.js").Lane} [lane]
  * @property {import("./order.js").Ticket} [ticket] Its place in the queues of its keys.
  * @property {boolean} [isQueued] Whether it was behind another call when it was made.

@@ -5,7 +5,10 @@ import { isEdgeRuntime } from "../base/platform.js";
 import { Deadline } from "../base/time.js";
 import { READ } from "./claims.js";
 
-/** @typedef {import("./claims.js").Claim} Claim */
+/**
+ * @typedef {import("./claims.js").Claim} Claim
+ * @typedef {import("../wire/group.js").Group} Group
+ */
 
 /**
  * Once a `Map` is in V8's old generation, so is each table that it grows into, and those keep
@@ -24,7 +27,7 @@ class Phase {
   size = 0;
   /** @type {Ticket[] | undefined} Its calls, until it is the first phase. */
   waiting;
-  /** @type {object | undefined} The latest group that its calls have joined. */
+  /** @type {Group | undefined} The latest group that its calls have joined. */
   group;
   /** The number of its unfinished calls in that group. */
   grouped = 0;
@@ -73,10 +76,9 @@ export class Order {
   #isEdge = isEdgeRuntime();
   #run = 0;
   #isInRun = false;
-  /** The number of calls that are behind another. */
-  #blocked = 0;
+  #unfinished = 0;
   /** @type {(() => void)[]} */
-  #onUnblocked = [];
+  #onIdle = [];
 
   has(/** @type {string} */ key) {
     return this.#last.size > 0 && this.#last.has(key);
@@ -86,9 +88,8 @@ export class Order {
   enter(/** @type {Claim[]} */ claims) {
     if (!this.#isInRun) Promise.resolve().then(this.#endRun);
     this.#isInRun = true;
-    const ticket = new Ticket(claims.map((claim) => this.#phaseFor(claim)));
-    if (ticket.isBlocked) this.#blocked++;
-    return ticket;
+    this.#unfinished++;
+    return new Ticket(claims.map((claim) => this.#phaseFor(claim)));
   }
 
   #endRun = () => {
@@ -110,7 +111,7 @@ export class Order {
   /** Lets later calls proceed. Leaving twice is harmless. */
   leave(/** @type {Ticket} */ ticket) {
     if (ticket.hasLeft) return;
-    if (ticket.isBlocked) this.#noteUnblocked();
+    if (--this.#unfinished === 0) for (const resolve of this.#onIdle.splice(0)) resolve();
     ticket.end();
     for (const phase of ticket.phases) {
       if (ticket.group && ticket.group === phase.group) phase.grouped--;
@@ -136,32 +137,24 @@ export class Order {
   }
 
   #start(/** @type {Phase} */ phase) {
-    for (const ticket of phase.waiting ?? []) if (!ticket.hasLeft && ticket.advance()) this.#noteUnblocked();
+    for (const ticket of phase.waiting ?? []) ticket.advance();
     phase.waiting = undefined;
   }
 
-  #noteUnblocked() {
-    if (--this.#blocked === 0) for (const resolve of this.#onUnblocked.splice(0)) resolve();
-  }
-
-  /**
-   * Returns a promise that resolves once no call is behind another, or undefined if none is.
-   * @returns {Promise<void> | undefined}
-   */
-  whenUnblocked() {
-    return this.#blocked > 0 ? new Promise((resolve) => this.#onUnblocked.push(resolve)) : undefined;
+  /** @returns {Promise<void> | undefined} Resolves once all calls on keys have finished. */
+  whenIdle() {
+    return this.#unfinished > 0 ? new Promise((resolve) => this.#onIdle.push(resolve)) : undefined;
   }
 }
 
 /** A call's place in the queues of its keys. */
 export class Ticket {
   hasLeft = false;
-  #isLent = false;
-  /** @type {object | undefined} The latest group that the call has joined. */
+  /** @type {Group | undefined} The latest group that the call has joined. */
   group;
   /** The number of keys on which the call is behind another. */
   #blockers = 0;
-  /** @type {{wake: () => void, follow?: (group: object) => boolean} | undefined} */
+  /** @type {{wake: () => void, follow?: (group: Group) => boolean} | undefined} */
   #waiter;
 
   constructor(/** @type {Phase[]} */ phases) {
@@ -174,13 +167,6 @@ export class Ticket {
     }
   }
 
-  /** Returns itself for a call's first request. Further requests have no place of their own. */
-  lend() {
-    if (this.#isLent) return undefined;
-    this.#isLent = true;
-    return this;
-  }
-
   end() {
     this.hasLeft = true;
     this.#waiter?.wake();
@@ -190,20 +176,19 @@ export class Ticket {
     return this.#blockers > 0 && !this.hasLeft;
   }
 
-  /** Notes that the call has reached the front of one queue. Returns whether it may now proceed. */
+  /** Notes that the call has reached the front of one queue. */
   advance() {
-    if (--this.#blockers > 0) return false;
-    this.#waiter?.wake();
-    return true;
+    if (--this.#blockers === 0) this.#waiter?.wake();
   }
 
   /**
    * Waits until the earlier calls have finished, or until `follow` has joined their group.
    * @param {number} limitMs
    * @param {AbortSignal | undefined} signal
-   * @param {(group: object) => boolean} [follow] Called if one group holds all the earlier calls.
+   * @param {(group: Group) => boolean} [follow] Called if one group holds all the earlier calls.
    */
   async wait(limitMs, signal, follow) {
+    for (const { previous } of this.phases) previous?.group?.hurry?.();
     if (!this.isBlocked || this.#follows(follow)) return;
     const deadline = new Deadline(Math.max(1, limitMs), signal);
     try {
@@ -218,7 +203,7 @@ export class Ticket {
   }
 
   /** Notes that the call has joined a group, and invites the calls behind it. */
-  join(/** @type {object} */ group) {
+  join(/** @type {Group} */ group) {
     if (this.hasLeft) return;
     this.group = group;
     for (const phase of this.phases) {
@@ -238,7 +223,7 @@ export class Ticket {
     else this.#waiter = waiter;
   }
 
-  #follows(/** @type {((group: object) => boolean) | undefined} */ follow) {
+  #follows(/** @type {((group: Group) => boolean) | undefined} */ follow) {
     if (!follow) return false;
     const [group, ...others] = this.phases.flatMap((phase) => (phase.previous ? [phase.groupAhead] : []));
     return group !== undefined && others.every((other) => other === group) && follow(group);

@@ -18,13 +18,10 @@ export const WITH_DEADLINES = Symbol.for("dayfly.withDeadlines");
 export const OUTAGE = Symbol.for("dayfly.outage");
 /** The key of an internal option, with which a write fails if the store is fuller than that. */
 export const STORE_PERCENT = Symbol.for("dayfly.storePercent");
-/**
- * The key of an internal option, with which a call skips the queue because it is a step of
- * `inOrder`. Its value is the time that the queue has already taken of the deadline.
- */
-export const QUEUED_MS = Symbol.for("dayfly.queuedMs");
-/** The key of an internal option, with which the first request of `asOneCall` takes its place. */
-export const TICKET = Symbol.for("dayfly.ticket");
+/** The key of an internal option, with the turn of the task that a call is part of. */
+export const TURN = Symbol.for("dayfly.turn");
+/** The key of an internal option with which an unawaited write waits briefly for others. */
+export const LINGERS = Symbol.for("dayfly.lingers");
 
 /** The key of an internal property of the client, which says whether a call may outlast a page. */
 export const KEEPS_RUNNING = Symbol.for("dayfly.keepsRunning");
@@ -36,8 +33,8 @@ export const KEEPS_RUNNING = Symbol.for("dayfly.keepsRunning");
  *   [WITH_DEADLINES]?: boolean,
  *   [OUTAGE]?: string,
  *   [STORE_PERCENT]?: number,
- *   [QUEUED_MS]?: number,
- *   [TICKET]?: import("./order.js").Ticket,
+ *   [TURN]?: import("./claims.js").Turn,
+ *   [LINGERS]?: boolean,
  * }} Options The options of any call, including the internal ones.
  */
 

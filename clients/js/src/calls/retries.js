@@ -6,7 +6,7 @@ import { LAST_ATTEMPT_MS } from "./cluster.js";
 import { FRESH_HEADER } from "./fresh.js";
 import { markRetry } from "./keys.js";
 import { probe } from "./loss.js";
-import { QUEUED_MS, SLOW_BROKER_MS } from "./policy.js";
+import { SLOW_BROKER_MS, TURN } from "./policy.js";
 import { Waiver } from "./waiver.js";
 
 /**
@@ -83,7 +83,7 @@ export class Retries {
     const now = timing.now();
     // A watch may continue in a function's next invocation.
     this.#functionEnd = now + (cluster.local && !call.stream && !call.poll ? cluster.local.timeLeftMs() : Infinity);
-    this.#end = Math.min(now + this.#limits.deadlineMs - (options[QUEUED_MS] ?? 0), this.#functionEnd);
+    this.#end = Math.min(now + this.#limits.deadlineMs - (options[TURN]?.queuedMs ?? 0), this.#functionEnd);
     if (call.headers.get(FRESH_HEADER) === "best-effort") this.#held = new Set();
   }
 

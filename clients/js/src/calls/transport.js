@@ -3,13 +3,12 @@ import { parse, stringify } from "../base/json.js";
 import { timing } from "../base/time.js";
 import { createFeeds } from "../watches/feeds.js";
 import { LOCAL } from "../wire/local.js";
-import { asStep, TAKE } from "./claims.js";
+import { IMMEDIATE, TAKE } from "./claims.js";
 import { Cluster } from "./cluster.js";
 import { checkFresh, FRESH_HEADER, freshHeader } from "./fresh.js";
-import { HitBatches } from "./hit-batches.js";
 import { isSequenced, KeySource, markRetry } from "./keys.js";
 import { passInOutage } from "./passing.js";
-import { ACCEPT_INCOMPLETE, OUTAGE, QUEUED_MS, STORE_PERCENT, TICKET, URGENT } from "./policy.js";
+import { ACCEPT_INCOMPLETE, LINGERS, OUTAGE, STORE_PERCENT, TURN, URGENT } from "./policy.js";
 import { Retries } from "./retries.js";
 
 /**
@@ -33,7 +32,6 @@ import { Retries } from "./retries.js";
  * @property {boolean} [admin] Whether it ignores the session.
  * @property {Call["poll"]} [poll] The timing of a shared watch.
  * @property {boolean} [isResumed] Whether a watch reconnects.
- * @property {boolean} [isAlone] Whether it is sent at once, without joining a group.
  * @property {Claim[]} [claims] The keys on which it keeps its order.
  * @property {(json: any) => Promise<void>} [readRest] Completes a write's paged
  * response, before later calls change the value.
@@ -56,7 +54,6 @@ export class Transport {
   #options;
   #cluster;
   #keys = new KeySource();
-  #hitBatches;
   /** @type {DayflyError | undefined} Lost writes that only a watch has noticed. */
   #unreportedLoss;
 
@@ -65,10 +62,9 @@ export class Transport {
     checkFresh(options.fresh);
     this.#options = options;
     this.#local = options[LOCAL];
-    this.#hitBatches = new HitBatches(this, Boolean(this.#local));
     this.session = this.#cluster.session;
     // Further clients of the replica are internal, and only read.
-    if (this.#local) this.#local.whenUnblocked ??= () => this.#cluster.order.whenUnblocked();
+    if (this.#local) this.#local.whenIdle ??= () => this.#cluster.order.whenIdle();
     this.feeds = createFeeds(this, this.#local);
   }
 
@@ -102,12 +98,6 @@ export class Transport {
     return { ...options, ...this.#cluster.limits(options) };
   }
 
-  /** Returns undefined if hits must not share a write. A callback may return another token for each. */
-  hitBatches() {
-    const mayShare = typeof this.#options.token !== "function" && this.#cluster.exchanges.isGrouping();
-    return mayShare ? this.#hitBatches : undefined;
-  }
-
   reportToNextCall(/** @type {DayflyError} */ loss) {
     this.#unreportedLoss = loss;
   }
@@ -129,41 +119,21 @@ export class Transport {
    * @template T
    * @param {Claim[]} claims
    * @param {Options} options
-   * @param {(queuedMs: number) => Promise<T>} task
+   * @param {(turn: import("./claims.js").Turn) => Promise<T>} task
    */
-  async inOrder(claims, options, task) {
+  async inOrder(claims, options, task, startsAtOnce = false) {
     const { order } = this.#cluster;
     const ticket = order.enter(claims);
     try {
-      return await task(ticket.isBlocked ? await this.#waitInQueue(ticket, options) : 0);
+      if (!ticket.isBlocked) return await task(IMMEDIATE);
+      if (startsAtOnce) return await task({ queuedMs: 0, ticket });
+      const began = timing.now();
+      const limitMs = Math.min(this.#cluster.limits(options).deadlineMs, this.#local?.timeLeftMs() ?? Infinity);
+      await ticket.wait(limitMs, options.signal);
+      return await task({ queuedMs: timing.now() - began });
     } finally {
       order.leave(ticket);
     }
-  }
-
-  /**
-   * See `asOneCall` in claims.js.
-   * @template T
-   * @param {Claim[]} claims
-   * @param {Options} options
-   * @param {(options: Options) => Promise<T>} task
-   */
-  async asOneCall(claims, options, task) {
-    const { order } = this.#cluster;
-    const ticket = order.enter(claims);
-    try {
-      return await task(ticket.isBlocked ? { ...options, [QUEUED_MS]: 0, [TICKET]: ticket } : asStep(options));
-    } finally {
-      order.leave(ticket);
-    }
-  }
-
-  /** Returns how long the wait took. */
-  async #waitInQueue(/** @type {import("./order.js").Ticket} */ ticket, /** @type {Options} */ options) {
-    const began = timing.now();
-    const limitMs = Math.min(this.#cluster.limits(options).deadlineMs, this.#local?.timeLeftMs() ?? Infinity);
-    await ticket.wait(limitMs, options.signal);
-    return timing.now() - began;
   }
 
   /** @returns {Promise<Success>} */
@@ -173,8 +143,10 @@ export class Transport {
     if (request.write) this.#checkWriteOptions(options);
     this.#throwUnreportedLoss(request, options);
     const { order } = this.#cluster;
-    const entered = request.claims && options[QUEUED_MS] === undefined ? order.enter(request.claims) : undefined;
-    const ticket = entered ?? options[TICKET]?.lend();
+    const turn = options[TURN];
+    const entered = request.claims && !turn ? order.enter(request.claims) : undefined;
+    const ticket = entered ?? turn?.ticket;
+    if (turn) turn.ticket = undefined;
     /** @type {Call | undefined} */
     let call;
     try {
@@ -241,7 +213,8 @@ export class Transport {
       storePercent: options[STORE_PERCENT],
       isUrgent: options[URGENT],
       acceptIncomplete: !write && (options[ACCEPT_INCOMPLETE] ?? this.#options.acceptIncomplete),
-      mayGroup: !stream && !until && !poll && !request.headers && !request.isAlone,
+      mayGroup: !stream && !until && !poll && !request.headers,
+      lingers: options[LINGERS],
       lane: laneOf(request, options),
       ticket,
       isQueued: ticket?.isBlocked ?? false,

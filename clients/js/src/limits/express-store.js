@@ -66,9 +66,9 @@ export function rateLimitStore(db, options = {}) {
       const window = windowOf(id);
       const endsAt = ownHits.of(window.key).take();
       if (endsAt !== undefined) return window.asOneCall(REFUND, write, (step) => window.refund(1, endsAt, step));
-      await window.inOrder(REFUND, read, async (step, queuedMs) => {
-        const [slot] = await window.read(step);
-        if (slot) await window.refund(1, slot.endsAt, asStep(write, queuedMs));
+      await window.inOrder(REFUND, read, async (turn) => {
+        const [slot] = await window.read(asStep(read, turn));
+        if (slot) await window.refund(1, slot.endsAt, asStep(write, turn));
       });
     },
     async resetKey(id) {

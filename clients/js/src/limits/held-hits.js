@@ -1,7 +1,7 @@
 // Keeps limits working at a replica that rejects writes with `busy`, late in a long broker outage.
 // The Python client does the same, in `_held_hits.py`.
 
-import { asOneCall, asStep, inOrder } from "../calls/claims.js";
+import { asStep, inOrder } from "../calls/claims.js";
 import { forRead } from "../calls/policy.js";
 
 /**
@@ -36,28 +36,26 @@ export class HoldingWindow {
   }
 
   /**
-   * Runs a task that uses this window as one call on its key. Its calls need the options it is given.
+   * See `inOrder` in claims.js.
    * @template T
    * @param {string | undefined} mode
    * @param {import("../calls/policy.js").Options} options
-   * @param {(options: import("../calls/policy.js").Options, queuedMs: number) => Promise<T>} task
+   * @param {(turn: import("../calls/claims.js").Turn) => Promise<T>} task
    */
-  inOrder(mode, options, task) {
-    const claims = [{ key: this.key, mode }];
-    return inOrder(this.#db, claims, options, (queuedMs) => task(asStep(options, queuedMs), queuedMs));
+  inOrder(mode, options, task, startsAtOnce = false) {
+    // Earlier calls may change the held hits, so the task must not start before they have finished.
+    return inOrder(this.#db, [{ key: this.key, mode }], options, task, startsAtOnce && !this.#held());
   }
 
   /**
-   * Like `inOrder`, for a task that takes effect with its first request.
+   * Runs a task that takes effect with its first call, and passes it the options for its calls.
    * @template T
    * @param {string} mode
    * @param {import("../calls/policy.js").Options} options
    * @param {(options: import("../calls/policy.js").Options) => Promise<T>} task
    */
   asOneCall(mode, options, task) {
-    // Earlier calls may change the held hits, so the task must not start before they have finished.
-    if (this.#held()) return this.inOrder(mode, options, task);
-    return asOneCall(this.#db, [{ key: this.key, mode }], options, task);
+    return this.inOrder(mode, options, (turn) => task(asStep(options, turn)), true);
   }
 
   async read(/** @type {import("../../index.js").CallOptions} */ options) {
@@ -90,9 +88,9 @@ export class HoldingWindow {
   }
 
   delete(/** @type {WriteOptions} */ options) {
-    return this.inOrder(undefined, options, (step) => {
+    return this.inOrder(undefined, options, (turn) => {
       this.#all.delete(this.#name);
-      return this.#window.handle.delete(step);
+      return this.#window.handle.delete(asStep(options, turn));
     });
   }
 

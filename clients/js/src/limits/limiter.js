@@ -65,9 +65,9 @@ export class Limiter {
     if (!this.#mustReadFirst(window.key, cost, read)) {
       return await window.asOneCall(COUNT, write, (step) => this.#count(window, cost, step));
     }
-    return await window.inOrder(COUNT, write, async (step, queuedMs) => {
-      const before = await window.read(asStep(read, queuedMs));
-      if (total(before) + cost <= this.#limit) return this.#count(window, cost, step);
+    return await window.inOrder(COUNT, write, async (turn) => {
+      const before = await window.read(asStep(read, turn));
+      if (total(before) + cost <= this.#limit) return this.#count(window, cost, asStep(write, turn));
       return this.#noteIfFull(window.key, this.#decide(before, cost));
     });
   }

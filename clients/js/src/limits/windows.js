@@ -41,9 +41,8 @@ export class FixedWindow {
 
   /** @returns {Promise<Addition>} */
   async add(/** @type {number} */ cost, /** @type {CallOptions} */ options = {}) {
-    const hit = /** @type {const} */ ({ expires_in: this.windowMs / 1000, increment: cost, ttl_if_none: true });
-    const batched = this.handle._hitInBatch(hit, options);
-    const count = (batched && (await batched)) ?? (await this.handle._send(hit, options)).json;
+    const hit = { expires_in: this.windowMs / 1000, increment: cost, ttl_if_none: true };
+    const count = (await this.handle._send(hit, options)).json;
     // The response to a retry has no value if the window has ended since the first attempt.
     let endsAt = count.expires_at ?? Date.now();
     if (this.#isTooLong(endsAt)) endsAt = await this.#shorten(options);
@@ -52,7 +51,10 @@ export class FixedWindow {
 
   async refund(/** @type {number} */ cost, /** @type {number} */ endsAt, /** @type {CallOptions} */ options = {}) {
     // A deadline in the past keeps the refund out of the next window.
-    await this.handle.decrement(cost, { ...options, expiresAt: endsAt, ttlIfNone: true }).catch(ignorePastDeadline);
+    const write = { ...options, expiresAt: endsAt, ttlIfNone: true };
+    const count = await this.handle.decrement(cost, write).catch(ignorePastDeadline);
+    // If another process has reset the key since the hit, a negative count would allow extra hits.
+    if (count < 0) await this.handle.increment(cost, write).catch(ignorePastDeadline);
   }
 
   #isTooLong(/** @type {number} */ endsAt) {

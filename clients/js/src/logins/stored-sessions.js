@@ -9,6 +9,7 @@ import {
   bestEffort,
   confirmed,
   KEEPS_RUNNING,
+  LINGERS,
   OUTAGE,
   SLOW_BROKER_MS,
   urgent,
@@ -17,7 +18,6 @@ import {
 } from "../calls/policy.js";
 import { ignoreBusy } from "../limits/held-hits.js";
 import { RecentRenewals } from "./recent-renewals.js";
-import { RenewalBatch } from "./renewal-batch.js";
 
 /** @typedef {{text: string, expiresAt?: number}} StoredSession */
 
@@ -47,8 +47,6 @@ export class StoredSessions {
   /** The options of the queue, of reads, of renewals, of the writes of a login, and of all other writes. */
   #calls;
   #renewals = new RecentRenewals();
-  /** @type {RenewalBatch | undefined} */
-  #batch;
 
   /**
    * @param {import("../../index.js").Dayfly} db
@@ -75,6 +73,7 @@ export class StoredSessions {
       queue: { deadlineMs: deadlineMs ?? URGENT_DEADLINE_MS + SLOW_BROKER_MS },
       read: urgent(call),
       renewal: bestEffort(call),
+      unawaitedRenewal: { ...bestEffort({ deadlineMs }), [LINGERS]: true },
       login: confirmed(outage === "accept" ? "accept" : "fail", call),
       change: confirmed(outage === "fail" ? "fail" : "accept", call),
     };
@@ -88,7 +87,6 @@ export class StoredSessions {
    * @param {() => Promise<T>} task
    */
   inOrder(id, mode, task) {
-    if (this.#batch?.has(id)) this.#batch.release();
     return inOrder(this.#db, [{ key: this.#prefix + id, mode }], this.#calls.queue, task);
   }
 
@@ -98,14 +96,12 @@ export class StoredSessions {
    */
   async touch(/** @type {string} */ id, /** @type {number} */ expiresIn) {
     if (this.#renewals.covers(id, expiresIn)) return;
-    const mode = `renew ${Math.round(expiresIn)}`;
-    const renew = () => this.renew(id, expiresIn);
-    if (!Reflect.get(this.#db, KEEPS_RUNNING)) return this.inOrder(id, mode, renew);
-    if (!this.#batch?.isOpen) this.#batch = new RenewalBatch(this.#db);
-    const claims = [{ key: this.#prefix + id, mode }, this.#batch.add(id)];
+    if (!Reflect.get(this.#db, KEEPS_RUNNING)) {
+      return this.inOrder(id, `renew ${Math.round(expiresIn)}`, () => this.renew(id, expiresIn));
+    }
     this.#renewals.add(id, expiresIn);
     // After a failure, the session's next request tries again.
-    inOrder(this.#db, claims, this.#calls.queue, renew).catch(() => this.#renewals.delete(id));
+    this.renew(id, expiresIn, this.#calls.unawaitedRenewal).catch(() => this.#renewals.delete(id));
   }
 
   /**
@@ -145,11 +141,11 @@ export class StoredSessions {
     await this.#write([{ type: "lwwregister", key, set: text, expiresIn }, flag], isLogin);
   }
 
-  async renew(/** @type {string} */ id, /** @type {number} */ expiresIn) {
+  async renew(/** @type {string} */ id, /** @type {number} */ expiresIn, options = this.#calls.renewal) {
     const renewal = /** @type {const} */ ({ key: this.#prefix + id, expire: true, expiresIn });
     const renewals = /** @type {const} */ (["lwwregister", "dwflag"]).map((type) => ({ type, ...renewal }));
     // If the replica has no room for more unconfirmed writes, a later request renews the session.
-    await this.#db.batch(renewals, this.#calls.renewal).catch(ignoreBusy);
+    await this.#db.batch(renewals, options).catch(ignoreBusy);
   }
 
   async destroy(/** @type {string} */ id, isLogin = false) {

@@ -1,3 +1,5 @@
+import { within } from "../base/time.js";
+
 /**
  * An incremental parser for server-sent events (HTML standard, section 9.2.6). Chunks may be split
  * at any byte.
@@ -28,5 +30,32 @@ export class EventParser {
       }
     }
     return events;
+  }
+}
+
+/**
+ * Yields the events of a stream until it ends, or has been silent for too long.
+ * @param {ReadableStream<Uint8Array>} stream
+ * @param {number} silenceMs
+ * @param {AbortSignal | undefined} signal
+ * @param {() => void} onBroken
+ */
+export async function* events(stream, silenceMs, signal, onBroken) {
+  const reader = stream.getReader();
+  const parser = new EventParser();
+  // Close the connection on abort even if the caller never resumes the generator.
+  const close = () => void reader.cancel().catch(() => {});
+  signal?.addEventListener("abort", close);
+  try {
+    for (;;) {
+      const { done, value } = await within(silenceMs, signal, reader.read());
+      if (done) return;
+      yield* parser.push(value);
+    }
+  } catch {
+    if (!signal?.aborted) onBroken();
+  } finally {
+    signal?.removeEventListener("abort", close);
+    close();
   }
 }

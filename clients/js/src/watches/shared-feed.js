@@ -1,7 +1,12 @@
 import { DayflyError } from "../base/error.js";
 import { abortController, sleep, TIMER_MAX_MS } from "../base/time.js";
+import { events } from "./events.js";
+import { SILENCE_MS } from "./subscription.js";
 
-/** @typedef {import("./subscription.js").Subscription} Subscription */
+/**
+ * @typedef {import("./subscription.js").Subscription} Subscription
+ * @typedef {{index: number, status: number, etag: string, body: any}} Change
+ */
 
 /** The server's limit for one request. */
 const WATCHES_MAX = 1000;
@@ -11,10 +16,16 @@ const PATH_BYTES_MAX = 512 * 1024;
 const PACE_MS = 25;
 /** Larger responses lengthen that time, so that a large, busy value cannot saturate a replica. */
 const BYTES_PER_MS = 4096;
+/** After a larger response or event, the feed polls, since only polls are paced. */
+const EVENT_LENGTH_MAX = 16 << 10;
+/** A new request costs about as much as this many repeated changes, and one more for each watch. */
+const REPEATS_PER_REQUEST = 100;
+/** How often a stream checks that it has started, and that a consumer is waiting. */
+const STREAM_CHECK_MS = 2000;
 /** Responses of servers and gateways without the route. Unknown routes need the admin right. */
 const UNSUPPORTED = [403, 404, 405, 413];
 
-/** One connection for many subscriptions: a sequence of long polls of `/v1/watch`. */
+/** One connection for many subscriptions: long polls of `/v1/watch`, and streams between them. */
 export class SharedFeed {
   #transport;
   #onUnsupported;
@@ -40,6 +51,8 @@ export class SharedFeed {
   #poll;
   #hasNewMembers = false;
   #hasConnected = false;
+  /** False once a server or a proxy has failed to stream. */
+  #canStream = true;
   #isRunning = false;
 
   /**
@@ -79,12 +92,13 @@ export class SharedFeed {
     this.#isRunning = true;
     // The caller may be about to add more watches.
     await Promise.resolve();
-    while ([...this.#members].some((member) => member.isWaiting)) {
-      const [members, stop, began] = [[...this.#members], abortController(), performance.now()];
+    while (this.#isAwaited()) {
+      const [stop, began] = [abortController(), performance.now()];
       try {
-        const bytes = await this.#exchange(members, stop);
+        const { bytes, hasChanges } = await this.#exchange([...this.#members], stop);
         const pauseMs = began + PACE_MS + bytes / BYTES_PER_MS - performance.now();
         if (pauseMs > 0) await sleep(pauseMs, stop.signal);
+        if (hasChanges && bytes < EVENT_LENGTH_MAX && this.#mayStream()) await this.#stream([...this.#members]);
       } catch (error) {
         if (!stop.signal.aborted) this.#reject(error);
       }
@@ -93,17 +107,28 @@ export class SharedFeed {
     this.#isRunning = false;
   }
 
-  /** Sends one poll, delivers its changes, and returns the size of the response. */
+  #isAwaited() {
+    return [...this.#members].some((member) => member.isWaiting);
+  }
+
+  /** A stream reveals a frozen replica only after the default silence. */
+  #mayStream() {
+    const arePatient = [...this.#members].every(({ silenceMs }) => silenceMs >= SILENCE_MS);
+    return this.#canStream && !this.#hasNewMembers && arePatient && this.#isAwaited();
+  }
+
+  #body(/** @type {Subscription[]} */ members) {
+    return { watches: members.map(({ path, etag }) => ({ path, etag: etag || undefined })), cursor: this.#cursor };
+  }
+
+  /** Sends one poll, and delivers its changes. */
   async #exchange(/** @type {Subscription[]} */ members, /** @type {AbortController} */ stop) {
     const silenceMs = Math.min(...members.map((member) => member.silenceMs));
     // An immediate response shows new watches that they are connected.
     const holdSeconds = this.#hasNewMembers ? 0 : Math.max(1, Math.floor((silenceMs * 0.75) / 1000));
     const poll = (this.#poll = { stop, holdSeconds, limitMs: Math.max(2000, silenceMs) });
     this.#hasNewMembers = false;
-    const body = {
-      watches: members.map(({ path, etag }) => ({ path, etag: etag || undefined })),
-      cursor: this.#cursor,
-    };
+    const body = this.#body(members);
     const onRetry = (/** @type {DayflyError} */ error) => {
       poll.holdSeconds = 0;
       this.#report(error);
@@ -115,9 +140,46 @@ export class SharedFeed {
       onRetry,
     });
     if (!Array.isArray(json?.changes)) throw new DayflyError("bad_answer", "the response to /v1/watch has no changes");
-    [this.#cursor, this.#error, this.#hasConnected] = [json.cursor ?? this.#cursor, undefined, true];
+    [this.#error, this.#hasConnected] = [undefined, true];
     for (const member of members) if (!member.isUntil) this.#stopDeadline(member);
-    for (const { index, status, etag, body } of json.changes) {
+    this.#deliver(members, json);
+    return { bytes, hasChanges: json.changes.length > 0 };
+  }
+
+  /** Reads one event stream. The poll that follows it reports any error, and fails over. */
+  async #stream(/** @type {Subscription[]} */ members) {
+    const [stop, began] = [abortController(), performance.now()];
+    this.#poll = { stop, holdSeconds: Infinity, limitMs: Infinity };
+    let hasStarted = false;
+    const check = setInterval(() => {
+      // A proxy may buffer the stream.
+      this.#canStream = hasStarted;
+      if (!hasStarted || !this.#isAwaited()) stop.abort();
+    }, STREAM_CHECK_MS);
+    try {
+      // The previous poll has waited for the session's writes.
+      const [body, headers] = [this.#body(members), { accept: "text/event-stream" }];
+      const request = { method: "POST", path: "/v1/watch", body, headers, stream: true, admin: true };
+      const { stream, index = 0 } = await this.#transport.send(request, { signal: stop.signal, onRetry: rethrow });
+      const progress = new StreamProgress(members.length);
+      for await (const { data } of events(stream, SILENCE_MS, stop.signal, () => this.#transport.leave(index))) {
+        hasStarted = true;
+        const event = this.#transport.parse(data);
+        this.#deliver(members, event);
+        if (!progress.continuesAfter(event) || data.length >= EVENT_LENGTH_MAX) return;
+      }
+    } catch {
+      // For example, a server without such streams has sent an ordinary response.
+    } finally {
+      clearInterval(check);
+    }
+    // Lambda ends a stream with its first event.
+    if (!stop.signal.aborted && performance.now() - began < STREAM_CHECK_MS) this.#canStream = false;
+  }
+
+  #deliver(/** @type {Subscription[]} */ members, /** @type {{changes: Change[], cursor?: string}} */ response) {
+    this.#cursor = response.cursor ?? this.#cursor;
+    for (const { index, status, etag, body } of response.changes) {
       const member = members[index];
       if (!this.#members.delete(member)) continue;
       this.#members.add(member);
@@ -125,7 +187,6 @@ export class SharedFeed {
       if (status === 200) member.deliver(etag, body);
       else member.fail(new DayflyError(body.error.code, body.error.message, { status }));
     }
-    return bytes;
   }
 
   /** Handles a failure that will be retried. Each member has its own callback and deadline. */
@@ -160,4 +221,29 @@ export class SharedFeed {
     clearTimeout(this.#deadlines.get(member));
     this.#deadlines.delete(member);
   }
+}
+
+/** Each event has all changes since the stream's request, so it repeats those of earlier events. */
+class StreamProgress {
+  /** @type {Change[]} */
+  #changes = [];
+  #repeatsLeft;
+
+  constructor(/** @type {number} */ watches) {
+    this.#repeatsLeft = REPEATS_PER_REQUEST + watches;
+  }
+
+  /** Returns false if the next changes need a new request, or would be cheaper with one. */
+  continuesAfter(/** @type {{changes: Change[], more?: boolean}} */ { changes, more }) {
+    // A watch that is no longer listed has returned to the value that it had at the request.
+    const listed = new Set(changes.map(({ index }) => index));
+    const hasReverted = this.#changes.some(({ index }) => !listed.has(index));
+    this.#changes = changes;
+    this.#repeatsLeft -= Math.max(0, changes.length - 1);
+    return !more && !hasReverted && this.#repeatsLeft > 0;
+  }
+}
+
+function rethrow(/** @type {unknown} */ error) {
+  throw error;
 }

@@ -1,5 +1,5 @@
-import { abortController, sleep, within } from "../base/time.js";
-import { EventParser } from "./events.js";
+import { abortController, sleep } from "../base/time.js";
+import { events } from "./events.js";
 
 const RECONNECT_MS = 250;
 
@@ -58,31 +58,5 @@ export class SingleFeed {
       await new Promise((resolve) => (this.#subscription.onDemand = () => resolve(undefined)));
     }
     return !this.#stop.signal.aborted;
-  }
-}
-
-/**
- * @param {ReadableStream<Uint8Array>} stream
- * @param {number} silenceMs
- * @param {AbortSignal | undefined} signal
- * @param {() => void} onBroken
- */
-async function* events(stream, silenceMs, signal, onBroken) {
-  const reader = stream.getReader();
-  const parser = new EventParser();
-  // Close the connection on abort even if the caller never resumes the generator.
-  const close = () => void reader.cancel().catch(() => {});
-  signal?.addEventListener("abort", close);
-  try {
-    for (;;) {
-      const { done, value } = await within(silenceMs, signal, reader.read());
-      if (done) return;
-      yield* parser.push(value);
-    }
-  } catch {
-    if (!signal?.aborted) onBroken();
-  } finally {
-    signal?.removeEventListener("abort", close);
-    close();
   }
 }

@@ -5,7 +5,7 @@ import { timing } from "../base/time.js";
  * Replicas send a keep-alive every 15 seconds, so a longer silence means that the replica is frozen
  * or unreachable.
  */
-const SILENCE_MS = 20_000;
+export const SILENCE_MS = 20_000;
 
 /**
  * One watch or `until`: the mailbox between its consumer and the connection that serves it. It

@@ -94,7 +94,7 @@ export class Exchanges {
   }
 
   mayGroup(/** @type {Call} */ call) {
-    return Boolean(call.mayGroup) && isGroupable(call) && this.isGrouping(call.isQueued);
+    return Boolean(call.mayGroup) && isGroupable(call) && this.#isGrouping(call);
   }
 
   #finish(/** @type {Dispatch} */ dispatch, /** @type {Reply} */ reply) {
@@ -130,10 +130,10 @@ export class Exchanges {
   }
 
   /** Without groups, the calls that wait for others on a popular key would build a backlog. */
-  isGrouping(isQueued = false) {
+  #isGrouping(/** @type {Call} */ { isQueued, lingers }) {
     const { grouping } = this.#options;
     if (this.#local) return grouping ?? true;
-    return (grouping ?? (isQueued || groupsByDefault())) && !isEdgeRuntime();
+    return (grouping ?? (isQueued || lingers || groupsByDefault())) && !isEdgeRuntime();
   }
 
   async #exchange(/** @type {Dispatch} */ { url, call, seconds }, /** @type {Cancellation} */ cancellation) {

@@ -63,10 +63,12 @@ export class Group {
   /** @type {Call | undefined} Its first write, whose confirmation it gets. */
   write;
   hasReads = false;
-  /** The length of its paths and bodies. */
+  /** An estimate of its size, from its paths and bodies. */
   length = 0;
   /** Takes effect once no member waits for the response. */
   cancellation = new Cancellation();
+  /** @type {(() => void) | undefined} Present while it lingers. Sends it now. */
+  hurry;
   #cancelTimer = () => {};
 
   /**
@@ -83,7 +85,10 @@ export class Group {
   accepts(/** @type {Dispatch} */ dispatch, /** @type {string} */ headers) {
     const [first, { call }] = [this.first.call, dispatch];
     return (
+      // Only decrements of bounded counters may have to wait for a counter lease.
+      first.lane === call.lane &&
       first.write === call.write &&
+      first.lingers === call.lingers &&
       this.seconds === dispatch.seconds &&
       first.acceptIncomplete === call.acceptIncomplete &&
       // Writes may follow a queued read, and would delay the other reads.

@@ -4,7 +4,6 @@ import { DayflyError, isControlFlow } from "../base/error.js";
 import { timing } from "../base/time.js";
 import { groupPath, parseBody, sharedHeaders, toReply, toRequest } from "./group-format.js";
 import { Group } from "./group.js";
-import { Pacer } from "./pacer.js";
 
 /**
  * @typedef {import("../calls/cluster.js").Call} Call
@@ -12,7 +11,13 @@ import { Pacer } from "./pacer.js";
  * @typedef {import("./http.js").Reply} Reply
  */
 
+const CALLS_MAX = 128;
+/** An idle client sends this many at once, so that the server works while it prepares the rest. */
+const FIRST_CALLS_MAX = 32;
+/** The writes of a group must fit in one frame of the default size. */
+const GROUP_LENGTH_MAX = 24_000;
 const CALL_LENGTH_MAX = 8000;
+const LINGER_MS = 20;
 /** Bounds the search for a call's group, for example if each call has another access token. */
 const OPEN_GROUPS_MAX = 16;
 /** How long the calls to a server that lacks the route go alone. */
@@ -20,15 +25,16 @@ const UNSUPPORTED_MS = 60_000;
 
 export function isGroupable(/** @type {Call} */ call) {
   const { path } = call;
-  // A decrement of a bounded counter waits for a lease. For "'", see `names.js`.
-  const isKey = path.startsWith("/v1/data/") && !path.startsWith("/v1/data/bcounter/") && !path.includes("'");
+  // For "'", see `names.js`.
+  const isKey = path.startsWith("/v1/data/") && !path.includes("'");
   return (isKey || path === "/v1/batch" || path === "/v1/read") && lengthOf(call) <= CALL_LENGTH_MAX;
 }
 
 export class Groups {
   #send;
   #parse;
-  #pacer;
+  #isLocal;
+  #inFlight = 0;
   /** @type {Group[]} The groups that have not been sent, oldest first. */
   #open = [];
   /** @type {Map<string, number>} Until when a URL and a path get no groups. */
@@ -37,12 +43,12 @@ export class Groups {
   /**
    * @param {import("./http.js").Send} send
    * @param {(text: string) => any} parse
-   * @param {boolean} isLocal
+   * @param {boolean} isLocal Whether the replica runs on the client's own thread.
    */
   constructor(send, parse, isLocal) {
     this.#send = send;
     this.#parse = parse;
-    this.#pacer = new Pacer(() => this.#sendOpen(), isLocal);
+    this.#isLocal = isLocal;
   }
 
   isSupported(/** @type {string} */ url, /** @type {string} */ path) {
@@ -66,8 +72,12 @@ export class Groups {
   #join(/** @type {Group} */ group, /** @type {Dispatch} */ dispatch) {
     const { call } = dispatch;
     const reply = group.add(dispatch);
-    group.length += lengthOf(call);
-    if (this.#pacer.isFull(group.members.length, group.length, call.isQueued)) this.#close(group);
+    // A frame repeats a key's name for its TTL and its idempotency record.
+    group.length += lengthOf(call) + (call.write ? call.path.length : 0);
+    // The calls behind a queued one would have to wait for the response to an eager group.
+    const isEager = this.#inFlight === 0 && !this.#isLocal && !call.isQueued && !call.lingers;
+    const isFull = group.members.length >= (isEager ? FIRST_CALLS_MAX : CALLS_MAX) || group.length > GROUP_LENGTH_MAX;
+    if (isFull) this.#close(group);
     else call.ticket?.join(group);
     return reply;
   }
@@ -77,9 +87,13 @@ export class Groups {
     for (const group of this.#open)
       if (!group.cancellation.isCancelled && group.accepts(dispatch, headers)) return group;
     if (this.#open.length === OPEN_GROUPS_MAX) this.#close(this.#open[0]);
-    if (this.#open.length === 0) this.#pacer.schedule();
     const group = new Group(dispatch, headers);
     this.#open.push(group);
+    if (dispatch.call.lingers) timing.startTimer((group.hurry = () => group.hurry && this.#close(group)), LINGER_MS);
+    // An idle client sends at once. A busy one first handles the I/O that is ready, which brings
+    // more calls.
+    else if (this.#inFlight > 0) timing.onNextTurn(this.#sendOpen);
+    else Promise.resolve().then(this.#sendOpen);
     return group;
   }
 
@@ -89,15 +103,23 @@ export class Groups {
    * @param {Promise<T>} request
    */
   track(request) {
-    return this.#pacer.track(request);
+    this.#inFlight++;
+    request.then(this.#finish, this.#finish);
+    return request;
   }
 
-  #sendOpen() {
-    while (this.#open.length > 0) this.#close(this.#open[0]);
-  }
+  /** A test's fake timers may hold back `setImmediate`, so the last response sends groups too. */
+  #finish = () => {
+    if (--this.#inFlight === 0) this.#sendOpen();
+  };
+
+  #sendOpen = () => {
+    for (const group of this.#open.filter(({ hurry }) => !hurry)) this.#close(group);
+  };
 
   #close(/** @type {Group} */ group) {
-    this.#open.splice(this.#open.indexOf(group), 1);
+    this.#open = this.#open.filter((open) => open !== group);
+    group.hurry = undefined;
     const members = group.pending();
     if (members.length === 0) return;
     // A lone call continues in its own asynchronous context.

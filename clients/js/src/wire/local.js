@@ -18,6 +18,6 @@ export const LOCAL = Symbol("local");
  * @property {() => number} timeLeftMs The time until a function's deadline, or Infinity.
  * @property {() => import("../base/error.js").DayflyError | undefined} closedError Returns a new error once the replica is closed.
  * @property {boolean} mayFreeze Whether the process may be frozen once its handler has returned.
- * @property {() => Promise<void> | undefined} [whenUnblocked] Set by the client; see `Order`.
+ * @property {() => Promise<void> | undefined} [whenIdle] Set by the client; see `Order`.
  * @property {(isFailure: boolean) => void} onClose Set by the client.
  */
