@@ -7,9 +7,11 @@ import socket
 import ssl
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
+from inspect import isawaitable
 from io import BufferedReader, BytesIO
 from pathlib import Path
+from typing import Any
 from unittest.mock import Mock
 
 import httpx
@@ -99,9 +101,41 @@ def serve(monkeypatch: pytest.MonkeyPatch) -> Iterator[Serve]:
         yield start
 
 
-def test_requests_equal_those_of_httpx(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
-    def calls(http: Callable[[], httpx.Client] | None) -> None:
-        with Client(server.url + "/ä b/", http=http, token="t", headers={"X-Own": "1"}, idempotency=False) as db:
+class Awaited:
+    """Runs the calls of an `AsyncClient` or of its handles, so that one test covers both clients."""
+
+    def __init__(self, target, loop):
+        self._target, self._loop = target, loop
+
+    def __getattr__(self, name):
+        def call(*args):
+            result = getattr(self._target, name)(*args)
+            return self._loop.run_until_complete(result) if isawaitable(result) else Awaited(result, self._loop)
+
+        return call
+
+
+@contextmanager
+def awaited_client(url, **settings):
+    with closing(asyncio.new_event_loop()) as loop:
+        db = Awaited(AsyncClient(url, **settings), loop)
+        try:
+            yield db
+        finally:
+            db.aclose()
+            loop.run_until_complete(loop.shutdown_asyncgens())
+
+
+@pytest.fixture(params=[Client, awaited_client], ids=["blocking", "asyncio"])
+def connect(request):
+    return request.param
+
+
+def test_requests_equal_those_of_httpx(serve: Serve, connect: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    kind = httpx.Client if connect is Client else httpx.AsyncClient
+
+    def calls(http: Any) -> None:
+        with connect(server.url + "/ä b/", http=http, token="t", headers={"X-Own": "1"}, idempotency=False) as db:
             for key in ["k", "a/b c+é", "..", "u:1@x"]:
                 db.gcounter(key).get()
                 db.lwwregister(key).set("é")
@@ -110,17 +144,17 @@ def test_requests_equal_those_of_httpx(serve: Serve, monkeypatch: pytest.MonkeyP
             db.save()
 
     server = serve(response(b'{"value": 7, "saved": []}'))
-    calls(httpx.Client)
+    calls(kind)
     expected, server.requests = server.requests, []
-    monkeypatch.delattr(httpx.Client, "send")
+    monkeypatch.delattr(kind, "send")
     calls(None)
     assert server.requests == expected
     assert (len(expected), server.connections) == (17, 2)
 
 
-def test_a_connection_that_the_server_closed_is_not_reused(serve: Serve) -> None:
+def test_a_connection_that_the_server_closed_is_not_reused(serve: Serve, connect: Any) -> None:
     server = serve(closes=True)
-    with Client(server.url, idempotency=False) as db:
+    with connect(server.url, idempotency=False) as db:
         assert db.gcounter("k").increment() == 7
         server.has_closed.wait()
         assert db.gcounter("k").increment() == 7
@@ -137,9 +171,9 @@ def test_a_connection_that_the_server_closed_is_not_reused(serve: Serve) -> None
     ],
     ids=["gzip", "chunked", "large"],
 )
-def test_each_framing_is_decoded_and_keeps_its_connection(serve: Serve, sent: bytes) -> None:
+def test_each_framing_is_decoded_and_keeps_its_connection(serve: Serve, connect: Any, sent: bytes) -> None:
     server = serve(sent)
-    with Client(server.url) as db:
+    with connect(server.url) as db:
         assert [db.gcounter("k").get(), db.gcounter("k").get()] == [7, 7]
     assert server.connections == 1
 
@@ -147,30 +181,30 @@ def test_each_framing_is_decoded_and_keeps_its_connection(serve: Serve, sent: by
 @pytest.mark.parametrize(
     "sent", [b"", b"nonsense\r\n\r\n", response(BODY + b" ")[:-1]], ids=["none", "garbled", "short"]
 )
-def test_a_broken_response_leaves_a_write_in_doubt(serve: Serve, sent: bytes) -> None:
+def test_a_broken_response_leaves_a_write_in_doubt(serve: Serve, connect: Any, sent: bytes) -> None:
     server = serve(sent, closes=True)
-    with Client(server.url, idempotency=False) as db, pytest.raises(OutcomeUnknown):
+    with connect(server.url, idempotency=False) as db, pytest.raises(OutcomeUnknown):
         db.gcounter("k").increment()
     assert len(server.requests) == 1
 
 
-def test_a_rejection_before_the_end_of_the_request_is_reported(serve: Serve) -> None:
+def test_a_rejection_before_the_end_of_the_request_is_reported(serve: Serve, connect: Any) -> None:
     server = serve(response(ERROR, status=413), closes=True, reads_body=False)
-    with Client(server.url, idempotency=False) as db, pytest.raises(Refused, match="too_large"):
+    with connect(server.url, idempotency=False) as db, pytest.raises(Refused, match="too_large"):
         db.lwwregister("k").set("x" * 20_000_000)
 
 
-def test_cookies_of_a_load_balancer_are_returned(serve: Serve) -> None:
+def test_cookies_of_a_load_balancer_are_returned(serve: Serve, connect: Any) -> None:
     server = serve(response(BODY, "Set-Cookie: a=1; Path=/", "Set-Cookie: b=2; Path=/"))
-    with Client(server.url) as db:
+    with connect(server.url) as db:
         assert [db.gcounter("k").get(), db.gcounter("k").get()] == [7, 7]
     assert [headers.get("cookie") for _, headers, _ in server.requests] == [None, "a=1; b=2"]
 
 
-def test_proxy_variables_apply(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_proxy_variables_apply(serve: Serve, connect: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     proxy = serve()
     monkeypatch.setenv("HTTP_PROXY", proxy.url)
-    with Client("http://db.invalid") as db:
+    with connect("http://db.invalid") as db:
         assert db.gcounter("k").get() == 7
     assert proxy.requests[0][0] == "GET http://db.invalid/v1/data/gcounter/k HTTP/1.1"
 
@@ -210,15 +244,15 @@ def test_a_certificate_file_adds_to_the_public_roots(monkeypatch: pytest.MonkeyP
     assert len(tls_context().get_ca_certs()) == public + 1
 
 
-def test_certificates_are_checked(serve: Serve, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_certificates_are_checked(serve: Serve, connect: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(context)
     server = serve(tls=context)
-    with Client(server.url, deadline=2) as db, pytest.raises(Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
+    with connect(server.url, deadline=2) as db, pytest.raises(Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
         db.gcounter("k").increment()
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
-    with Client(server.url) as db:
+    with connect(server.url) as db:
         assert [db.gcounter("k").get(), db.gcounter("k").get()] == [7, 7]
 
 

@@ -1,6 +1,8 @@
 """The cache backend, alone and under the libraries that rely on it."""
 
 import asyncio
+import base64
+import pickle
 import random
 import secrets
 import subprocess
@@ -243,10 +245,22 @@ def test_logins_evict_a_cache_that_is_no_longer_written(small_store: Client) -> 
 
 @pytest.mark.parametrize("value", [random.Random(1).randbytes(2**20), ordinary_page(2**20)], ids=["noise", "page"])
 def test_compression_gives_up_early(value: object) -> None:
-    compressor = Mock(wraps=zlib.compressobj())
-    with patch("zlib.compressobj", return_value=compressor), pytest.raises(TooLarge):
+    compressors = {level: Mock(wraps=zlib.compressobj(level)) for level in (1, -1)}
+    with patch("zlib.compressobj", compressors.get), pytest.raises(TooLarge):
         encode(value)
-    assert 0 < sum(len(call.args[0]) for call in compressor.compress.call_args_list) < 400_000
+    for compressor in compressors.values():
+        assert 0 < sum(len(call.args[0]) for call in compressor.compress.call_args_list) < 400_000
+
+
+def test_a_compressed_entry_needs_only_pickle_to_read() -> None:
+    name, _, text = str(encode(page := ordinary_page(100_000))).partition(":")
+    assert (name, pickle.loads(base64.b64decode(text))) == ("pickle", page)
+
+
+def test_get_many_reads_more_than_one_response_holds() -> None:
+    entries = {f"many/{number}": random.Random(number).randbytes(45_000) for number in range(80)}
+    cache.set_many(entries)
+    assert cache.get_many(entries) == entries
 
 
 @pytest.mark.usefixtures("small_store")

@@ -59,6 +59,27 @@ def test_tasks_share_a_connection_and_stop_separately(urls: list[str]) -> None:
     asyncio.run(main())
 
 
+def test_shared_watches_need_no_request_per_change_and_see_an_earlier_value_return(urls: list[str]) -> None:
+    paths = []
+
+    async def note(request: httpx.Request) -> None:
+        paths.append(request.url.path)
+
+    async def main() -> None:
+        async with AsyncClient(urls, http=lambda: httpx.AsyncClient(event_hooks={"request": [note]}), **TIMEOUTS) as it:
+            watches, register = (
+                [it.lwwregister(f"streamed/{n}").watch() for n in range(10)],
+                it.lwwregister("streamed/3"),
+            )
+            await asyncio.gather(*(anext(watch) for watch in watches))
+            for value in [*range(1, 51), None, 1]:
+                write = register.set(value) if value else register.delete()
+                assert (await asyncio.gather(anext(watches[3]), write))[0] == value
+
+    asyncio.run(main())
+    assert paths.count("/v1/watch") < 20
+
+
 @pytest.mark.parametrize("count", [1, 2])
 @pytest.mark.parametrize("closes_client", [False, True])
 def test_another_thread_ends_a_waiting_watch(db: Client, count: int, closes_client: bool) -> None:

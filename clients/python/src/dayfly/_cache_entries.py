@@ -10,7 +10,8 @@ import lzma
 import pickle
 import secrets
 import zlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -27,11 +28,15 @@ _TYPES = ("lwwregister", "pncounter", "ivar")
 # The size limit of a value, less room for the quotes and the name of the encoding.
 _VALUE_BYTES_MAX = 65_536 - 16
 _COMPRESSED_BYTES_MAX = _VALUE_BYTES_MAX * 4 // 5
+# What fits in base 64, less room for the pickle around it.
+_QUICKLY_COMPRESSED_BYTES_MAX = _VALUE_BYTES_MAX * 3 // 4 - 256
 # Bounds the time spent on a value that compresses very well.
 _UNCOMPRESSED_BYTES_MAX = 4 << 20
 _CHUNK_BYTES = 16 << 10
+# A read may have 1,000 keys.
+_NAMES_PER_READ = 500
 # This many values of the maximum size fit in one response.
-_NAMES_PER_READ = 32
+_LARGE_VALUES_PER_READ = 32
 _INTEGER_MAX = 2**63
 _ALIGNMENTS_MAX = 8
 
@@ -52,27 +57,42 @@ class Entry:
         return self.stored + self.added if isinstance(self.stored, int) else decode(self.stored)
 
 
+@dataclass(frozen=True)
+class _Call:
+    """Is unpickled as the result of a call."""
+
+    function: Callable[[bytes], object]
+    argument: object
+
+    def __reduce__(self) -> tuple[Callable[[bytes], object], tuple[object]]:
+        return self.function, (self.argument,)
+
+
 def encode(value: object) -> int | str:
     if type(value) is int and abs(value) < _INTEGER_MAX:
         return value
     data = pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
     if len(data) * 4 / 3 < _VALUE_BYTES_MAX:
         return f"pickle:{base64.b64encode(data).decode()}"
-    # Base 85 has no character that JSON escapes.
-    return f"zlib:{base64.b85encode(_compress(data)).decode()}"
+    with suppress(TooLarge):
+        # This pickle unpacks itself, so clients of every release can read it.
+        packed = _compress(data, zlib.Z_BEST_SPEED, _QUICKLY_COMPRESSED_BYTES_MAX)
+        return encode(_Call(pickle.loads, _Call(zlib.decompress, packed)))
+    # Base 85 is much slower, but denser. It has no character that JSON escapes.
+    return f"zlib:{base64.b85encode(_compress(data, zlib.Z_DEFAULT_COMPRESSION, _COMPRESSED_BYTES_MAX)).decode()}"
 
 
-def _compress(data: bytes) -> bytes:
+def _compress(data: bytes, level: int, bytes_max: int) -> bytes:
     """Raises `TooLarge` as soon as the output exceeds the limit, without reading the remaining input."""
     if len(data) > _UNCOMPRESSED_BYTES_MAX:
         raise TooLarge(f"it takes {len(data)} bytes, and the limit is {_UNCOMPRESSED_BYTES_MAX}")
-    compressor, packed = zlib.compressobj(), b""
+    compressor, packed = zlib.compressobj(level), b""
     for start in range(0, len(data), _CHUNK_BYTES):
         packed += compressor.compress(data[start : start + _CHUNK_BYTES])
         if start + _CHUNK_BYTES >= len(data):
             packed += compressor.flush()
-        if len(packed) >= _COMPRESSED_BYTES_MAX:
-            raise TooLarge(f"its {len(data)} bytes do not compress to less than {_COMPRESSED_BYTES_MAX}")
+        if len(packed) >= bytes_max:
+            raise TooLarge(f"its {len(data)} bytes do not compress to less than {bytes_max}")
     return packed
 
 
@@ -107,9 +127,17 @@ class CacheEntries:
         self.has_warned_of_size = False
 
     def read(self, keys: Sequence[str]) -> dict[str, Entry]:
+        try:
+            return self._read(keys, _NAMES_PER_READ)
+        except Refused as error:
+            if error.code != "answer_too_large":
+                raise
+        return self._read(keys, _LARGE_VALUES_PER_READ)
+
+    def _read(self, keys: Sequence[str], per_request: int) -> dict[str, Entry]:
         found = {}
-        for start in range(0, len(keys), _NAMES_PER_READ):
-            some = keys[start : start + _NAMES_PER_READ]
+        for start in range(0, len(keys), per_request):
+            some = keys[start : start + per_request]
             items = self._requests.read(_reading(map(self._name, some))).body["values"]
             for key, register, counter in zip(some, items[::2], items[1::2], strict=True):
                 if "value" in register:

@@ -62,9 +62,9 @@ def _access(type: str, body: Mapping[str, Any]) -> Access:
     if "update" in body:
         inner = {_access(part["type"], part) for part in body["update"].values()}
         return ("update", ttl, *inner) if len(inner) == 1 and EXCLUSIVE not in inner else EXCLUSIVE
-    # Whether a bounded counter accepts a decrement depends on the calls before it.
+    # Whether a bounded counter accepts a decrement depends on the increments before it.
     if type == "bcounter" and "decrement" in body:
-        return EXCLUSIVE
+        return ("take", ttl)
     if any(name in body for name in _COUNTING):
         return ("count", ttl)
     return ("add", ttl) if "add" in body else EXCLUSIVE

@@ -14,6 +14,7 @@ import httpx
 from . import _groups as groups
 from ._claims import Claims
 from ._direct import DefaultClient, DirectRequest
+from ._direct_async import DefaultAsyncClient
 from ._drivers import Acquire, Connect, Open, Plan, Receive, Resolve, Response
 from ._full_windows import FullWindows
 from ._groups import GroupedCall
@@ -29,6 +30,7 @@ Token = str | Callable[[], str | Awaitable[str]] | None
 _NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 # asyncio raises RuntimeError if the caller's httpx client has a connection of another event loop.
 CONNECTION_ERRORS = (httpx.RequestError, OSError, RuntimeError)
+_DEFAULT_CLIENTS = (DefaultClient, DefaultAsyncClient)
 _HEALTH_CHECK_SECONDS = 0.4
 # A request that took longer to get its httpx client has waited for a connection.
 _QUEUED_SECONDS = 0.005
@@ -229,8 +231,9 @@ class Cluster:
             return None
         own, shared = groups.split_headers(headers)
         route = (index, id(session), request.is_urgent, groups.fixed_headers(shared))
-        # In an outage, a replica rejects only writes with a key, and others would overtake them.
-        options = (shared.get("prefer"), KEY in own)
+        # In an outage, a replica rejects only writes with a key, and others would overtake them. Only
+        # decrements of bounded counters may have to wait for a counter lease.
+        options = (shared.get("prefer"), KEY in own, request.path.startswith("/v1/data/bcounter/"))
         text, send = groups.encode(request.method, target, own, request.body), partial(self._send_group, index, request)
         was_in_doubt, request.in_doubt = request.in_doubt, request.is_write
         outcome: Success | Failure | None
@@ -313,7 +316,7 @@ class Cluster:
             headers = headers | {"content-type": "application/json"}
         body, connect = None if request.body is None else request.body.encode(), min(limit, self.timeout)
         # `_feeds.py` needs httpx to interrupt a stream from another thread.
-        if isinstance(http, DefaultClient) and not request.is_stream and (origin := http.direct_origin(base)):
+        if isinstance(http, _DEFAULT_CLIENTS) and not request.is_stream and (origin := http.origins.get(base)):
             return DirectRequest(origin, request.method, target, headers, body, limit, connect)
         path, _, text = target.partition("?")
         timeout = httpx.Timeout(limit, connect=connect)
@@ -383,8 +386,10 @@ def _outcome_in_group(
     status, body = result["status"], result.get("body", {})
     error = body.get("error")
     if error is None or error["code"] == "no_such_key":
+        if call.is_write:
+            return Success(headers, {} if error else body)
         # The response's session token belongs to the writes, and a read has its own.
-        own = {name: value for name, value in headers.items() if call.is_write or name != "dayfly-context"}
+        own = {name: value for name, value in headers.items() if name != "dayfly-context"}
         own |= {"dayfly-context": result["context"]} if "context" in result else {}
         return Success(own, {} if error else body)
     # With 503, the call was not applied. Alone, it can wait for what it lacks.

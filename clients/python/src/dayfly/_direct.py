@@ -6,8 +6,10 @@ Errors are raised as httpx's exceptions, so that callers need not know which lib
 import http.client
 import re
 import select
+import socket
 import ssl
 import time
+import weakref
 from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
@@ -68,22 +70,28 @@ class Origin:
         self.prefix = self.url.raw_path.decode().rstrip("/")
         # Only httpx handles proxies and cookies.
         self.needs_httpx = not is_direct(self.url)
-        self._context = context
-        self._idle: deque[tuple[http.client.HTTPConnection, float]] = deque()
+        self.context = context if self.url.scheme == "https" else None
+        self.host, self.port = self.url.raw_host.decode(), self.url.port or (443 if self.context else 80)
+        # Each has `close`, and `sock` until then.
+        self._idle: deque[tuple[Any, float]] = deque()
         self._is_closed = False
 
-    def acquire(self, connect_seconds: float) -> http.client.HTTPConnection:
-        """Returns an idle connection that is still open, or a new one."""
+    def take_idle(self) -> Any:
+        """Returns an idle connection that is still open, if there is one."""
         while True:
             try:
                 connection, idle_since = self._idle.pop()
             except IndexError:
-                return self._connect(connect_seconds)
-            if time.monotonic() - idle_since < _IDLE_SECONDS_MAX and not _is_readable(connection):
+                return None
+            if (
+                time.monotonic() - idle_since < _IDLE_SECONDS_MAX
+                and connection.sock
+                and not _is_readable(connection.sock)
+            ):
                 return connection
             connection.close()
 
-    def release(self, connection: http.client.HTTPConnection) -> None:
+    def release(self, connection: object) -> None:
         self._idle.append((connection, time.monotonic()))
         self._trim()
 
@@ -97,29 +105,29 @@ class Origin:
             while len(self._idle) > (0 if self._is_closed else IDLE_CONNECTIONS_MAX):
                 self._idle.popleft()[0].close()
 
-    def _connect(self, seconds: float) -> http.client.HTTPConnection:
-        host, is_secure = self.url.raw_host.decode(), self.url.scheme == "https"
-        connection = (
-            http.client.HTTPSConnection(host, self.url.port or 443, timeout=seconds, context=self._context)
-            if is_secure
-            else http.client.HTTPConnection(host, self.url.port or 80, timeout=seconds)
-        )
-        connection.response_class = _FastResponse
-        try:
-            connection.connect()
-        except OSError as error:
-            connection.close()
-            kind = httpx.ConnectTimeout if isinstance(error, TimeoutError) else httpx.ConnectError
-            raise kind(str(error)) from error
-        return connection
+
+def _connect(origin: Origin, seconds: float) -> http.client.HTTPConnection:
+    connection = (
+        http.client.HTTPSConnection(origin.host, origin.port, timeout=seconds, context=origin.context)
+        if origin.context
+        else http.client.HTTPConnection(origin.host, origin.port, timeout=seconds)
+    )
+    connection.response_class = _FastResponse
+    try:
+        connection.connect()
+    except OSError as error:
+        connection.close()
+        kind = httpx.ConnectTimeout if isinstance(error, TimeoutError) else httpx.ConnectError
+        raise kind(str(error)) from error
+    return connection
 
 
-def _is_readable(connection: http.client.HTTPConnection) -> bool:
+def _is_readable(sock: socket.socket) -> bool:
     """An idle connection is readable only if the server has closed it."""
     if not hasattr(select, "poll"):
-        return bool(select.select([connection.sock], [], [], 0)[0])
+        return bool(select.select([sock], [], [], 0)[0])
     poller = select.poll()
-    poller.register(connection.sock, select.POLLIN)
+    poller.register(sock, select.POLLIN)
     return bool(poller.poll(0))
 
 
@@ -151,7 +159,7 @@ class DirectResponse:
             while self._response.length != 0 and (chunk := self._response.read1(_CHUNK_BYTES)):
                 yield chunk
         except (OSError, http.client.HTTPException) as error:
-            raise _translate(error) from error
+            raise translate(error) from error
         if self._response.length:
             raise httpx.RemoteProtocolError("the server closed the connection before the end of the body")
         self._is_read = True
@@ -169,27 +177,46 @@ class DirectRequest:
     connect_timeout: float
 
 
+class Origins:
+    """The direct connections that belong to one httpx client, whose headers and cookies they follow."""
+
+    def __init__(self, http: httpx.Client | httpx.AsyncClient, context: ssl.SSLContext) -> None:
+        self._http, self._context = weakref.proxy(http), context
+        self._by_base: dict[str, Origin] = {}
+        self.default_headers = dict(http.headers)
+
+    def get(self, base: str) -> Origin | None:
+        """Returns the connections to a base URL, unless its requests must go through httpx."""
+        if (origin := self._by_base.get(base)) is None:
+            origin = Origin(base, self._context)
+            # The client may have inherited cookies from the one that it replaces.
+            origin.needs_httpx |= bool(self._http.cookies)
+            origin = self._by_base.setdefault(base, origin)
+        return None if origin.needs_httpx else origin
+
+    def keep_cookies(self, request: DirectRequest, header_lines: list[tuple[str, str]]) -> None:
+        """A load balancer may use a cookie to keep this client on one replica."""
+        origin = request.origin
+        sent = httpx.Request(request.method, origin.url.copy_with(raw_path=(origin.prefix + request.target).encode()))
+        lines = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in header_lines]
+        self._http.cookies.extract_cookies(httpx.Response(200, headers=lines, request=sent))
+        origin.needs_httpx = True
+
+    def close(self) -> None:
+        for origin in list(self._by_base.values()):
+            origin.close()
+
+
 class DefaultClient(httpx.Client):
     """The httpx client that is used if the caller supplies none."""
 
     def __init__(self, verify: ssl.SSLContext, **options: Any) -> None:
         super().__init__(verify=verify, **options)
-        self._context = verify
-        self._origins: dict[str, Origin] = {}
-        self._default_headers = dict(self.headers)
-
-    def direct_origin(self, base: str) -> Origin | None:
-        """Returns the connections to a base URL, unless its requests must go through httpx."""
-        if (origin := self._origins.get(base)) is None:
-            origin = Origin(base, self._context)
-            # This client may have inherited cookies from the one that it replaces.
-            origin.needs_httpx |= bool(self.cookies)
-            origin = self._origins.setdefault(base, origin)
-        return None if origin.needs_httpx else origin
+        self.origins = Origins(self, verify)
 
     def send_direct(self, request: DirectRequest) -> DirectResponse:
-        origin, headers = request.origin, {**self._default_headers, **request.headers}
-        connection = origin.acquire(request.connect_timeout)
+        origin, headers = request.origin, {**self.origins.default_headers, **request.headers}
+        connection = origin.take_idle() or _connect(origin, request.connect_timeout)
         try:
             connection.sock.settimeout(request.timeout)
             # A server may reject a request before it has read the body.
@@ -199,25 +226,18 @@ class DefaultClient(httpx.Client):
         except BaseException as error:
             connection.close()
             if isinstance(error, OSError | http.client.HTTPException):
-                raise _translate(error) from error
+                raise translate(error) from error
             raise
         if "set-cookie" in response.headers:
-            # A load balancer may use a cookie to keep this client on one replica.
-            sent = httpx.Request(
-                request.method, origin.url.copy_with(raw_path=(origin.prefix + request.target).encode())
-            )
-            lines = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in response.header_lines]
-            self.cookies.extract_cookies(httpx.Response(response.status_code, headers=lines, request=sent))
-            origin.needs_httpx = True
+            self.origins.keep_cookies(request, response.header_lines)
         return response
 
     def close(self) -> None:
-        for origin in list(self._origins.values()):
-            origin.close()
+        self.origins.close()
         super().close()
 
 
-def _translate(error: Exception) -> httpx.TransportError:
+def translate(error: Exception) -> httpx.TransportError:
     if isinstance(error, TimeoutError):
         return httpx.ReadTimeout(str(error))
     return httpx.ReadError(str(error)) if isinstance(error, OSError) else httpx.RemoteProtocolError(repr(error))

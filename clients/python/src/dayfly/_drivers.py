@@ -20,6 +20,7 @@ import httpx
 from ._claims import Claims
 from ._connections import Pool
 from ._direct import DefaultClient, DirectRequest, DirectResponse
+from ._direct_async import AsyncDirectResponse, DefaultAsyncClient
 from ._exchange import Exchange
 from ._futures import within
 from ._groups import CALLS_MAX, GroupedCall, GroupQueue, partition
@@ -29,7 +30,7 @@ from ._permits import AsyncPermits, Lane
 from ._pools import Pools, default_factory
 
 T = TypeVar("T")
-Response: TypeAlias = httpx.Response | DirectResponse
+Response: TypeAlias = httpx.Response | DirectResponse | AsyncDirectResponse
 
 
 class Acquire:
@@ -53,6 +54,12 @@ class Open:
 
     http: Any
     request: httpx.Request | DirectRequest
+
+    def send(self) -> Any:
+        """With an asyncio client, the result must be awaited."""
+        if isinstance(self.request, DirectRequest):
+            return self.http.send_direct(self.request)
+        return self.http.send(self.request, stream=True)
 
 
 class Receive:
@@ -227,11 +234,8 @@ class Blocking:
                             result = self.http
                         case Connect():
                             result = self._connect(effect, exchange)
-                        case Open(http, request):
-                            is_direct = isinstance(request, DirectRequest)
-                            result = response = (
-                                http.send_direct(request) if is_direct else http.send(request, stream=True)
-                            )
+                        case Open():
+                            result = response = effect.send()
                             exchange.set(response, response.iter_bytes())
                         case Receive():
                             if (result := next(exchange.chunks(), None)) is None:
@@ -269,7 +273,8 @@ class Asyncio:
 
     def __init__(self, http: httpx.AsyncClient | Callable[[], httpx.AsyncClient] | None, urls: Sequence[str]) -> None:
         if http is None or http is httpx.AsyncClient:
-            self._pools = Pools[httpx.AsyncClient](default_factory(httpx.AsyncClient, urls), is_default=True)
+            factory = default_factory(httpx.AsyncClient if http else DefaultAsyncClient, urls)
+            self._pools = Pools[httpx.AsyncClient](factory, is_default=True)
         else:
             self._pools = Pools(http, is_default=False)
         self.watches: WeakSet[_Closable] = WeakSet()
@@ -319,8 +324,8 @@ class Asyncio:
                             result = (await self._pool()).http
                         case Connect():
                             result = await self._connect(effect, exchange)
-                        case Open(http, request):
-                            result = response = await http.send(request, stream=True)
+                        case Open():
+                            result = response = await effect.send()
                             exchange.set(response, response.aiter_bytes())
                         case Receive():
                             if (result := await anext(exchange.chunks(), None)) is None:

@@ -1,8 +1,8 @@
 """The connections of watches.
 
 A lone watch reads an event stream. From the second on, the watches of a session share long polls of
-`/v1/watch`. A feed runs in a background thread or task, and stops while no consumer waits. All state
-is guarded by `LOCK`.
+`/v1/watch`, and streams between them. A feed runs in a background thread or task, and stops while no
+consumer waits. All state is guarded by `LOCK`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from urllib.parse import urlencode
 
 import httpx
 
-from ._cluster import CONNECTION_ERRORS, EVENTS, Request, parse_object
+from ._cluster import CONNECTION_ERRORS, EVENTS, Request, Success, parse_object
 from ._drivers import Open, Plan, Receive, Resolve, Sleep, resume
 from ._errors import DayflyError, Refused, SessionLost
 from ._events import EventParser
@@ -35,6 +35,14 @@ _PATH_BYTES_MAX = 512 * 1024
 _PACE_SECONDS = 0.025
 _BYTES_PER_SECOND = 4 << 20
 _HOLD_SECONDS_MAX = 15
+# After a larger response or event, the feed polls, since only polls are paced.
+_EVENT_BYTES_MAX = 16 << 10
+# A new request costs about as much as this many repeated changes, and one more for each watch.
+_REPEATS_PER_REQUEST = 100
+# A stream needs a longer `silence` than the interval of its keep-alives.
+_STREAM_SILENCE_SECONDS_MIN = 20
+# A server that ends a stream sooner does so with each event, as Lambda does.
+_STREAM_SECONDS_MIN = 2
 # Responses of servers and gateways without the route. Unknown routes need the admin right.
 _UNSUPPORTED = (403, 404, 405, 413)
 
@@ -119,6 +127,8 @@ class Feed:
         self._is_held = False
         self._hold = 0
         self._cursor: str | None = None
+        # False once a server or a proxy has failed to stream `/v1/watch`.
+        self._can_stream = requester.cluster.silence >= _STREAM_SILENCE_SECONDS_MIN
 
     @staticmethod
     def of(member: Subscription, requester: Requester, scope: object) -> Feed:
@@ -226,9 +236,7 @@ class Feed:
         with suppress(*CONNECTION_ERRORS):
             while (chunk := (yield Receive())) is not None:
                 for event_id, data in parser.feed(chunk):
-                    if (body := parse_object(data)) is None:
-                        raise DayflyError(f"not a Dayfly event: {data[:200]!r}")
-                    has_event = True
+                    body, has_event = _parse_event(data), True
                     with LOCK:
                         if not job.is_cancelled:
                             member.deliver((event_id or b"").decode("latin-1"), body)
@@ -237,28 +245,57 @@ class Feed:
 
     def _poll(self, job: Job, members: list[Subscription], hold: int) -> Plan[None]:
         began = time.monotonic()
-        body = to_json({"watches": [{"path": it.path, "etag": it.etag} for it in members], "cursor": self._cursor})
-        request = Request("POST", "/v1/watch", body=body, hold=hold, is_resumed=any(it.etag for it in members))
+        request = replace(self._shared_request(members), hold=hold, is_resumed=any(it.etag for it in members))
         response = yield from self._requester.send(request)
         with LOCK:
             if job.is_cancelled:
                 return
-            self._cursor = response.body.get("cursor", self._cursor)
             # A new watch need not wait for the pause below.
             self._is_held = True
-            changed = {members[change["index"]]: change for change in response.body["changes"]}
-            for member, change in changed.items():
-                if member.feed is not self:
-                    continue
-                # Move it to the end, so that all get a turn if the changes exceed one response.
-                self._members.remove(member)
-                self._members.append(member)
-                if (status := change["status"]) == 200:
-                    member.deliver(change["etag"], change["body"])
-                else:
-                    error = change["body"]["error"]
-                    member.fail(Refused(f"{status} {error['code']}: {error['message']}", status, error["code"]))
+            self._deliver(members, response.body)
+            members, has_new_members = list(self._members), self._hold == 0
         yield Sleep(max(0, began + _PACE_SECONDS + response.size / _BYTES_PER_SECOND - time.monotonic()))
+        is_changing = response.body["changes"] and response.size < _EVENT_BYTES_MAX
+        if self._can_stream and is_changing and not has_new_members and any(it.waiters for it in members):
+            yield from self._stream_shared(job, members)
+
+    def _stream_shared(self, job: Job, members: list[Subscription]) -> Plan[None]:
+        """Reads one stream. The previous poll has waited for the session, and the next reports any error."""
+        cluster, request = self._requester.cluster, self._shared_request(members)
+        request.headers["accept"] = EVENTS
+        began, parser, progress = time.monotonic(), EventParser(), _StreamProgress(len(members))
+        outcome = yield from cluster.attempt(cluster.preferred, request, {}, cluster.silence)
+        with suppress(*CONNECTION_ERRORS):
+            while isinstance(outcome, Success) and (chunk := (yield Receive())) is not None:
+                for _, data in parser.feed(chunk):
+                    event = _parse_event(data)
+                    with LOCK:
+                        if not job.is_cancelled:
+                            self._deliver(members, event)
+                    if not progress.continues_after(event) or len(data) >= _EVENT_BYTES_MAX:
+                        return
+                if chunk.startswith(b":") and not any(it.waiters for it in members):
+                    return
+        if not job.is_cancelled:
+            self._can_stream = progress.has_started and time.monotonic() - began > _STREAM_SECONDS_MIN
+
+    def _shared_request(self, members: list[Subscription]) -> Request:
+        watches = [{"path": it.path, "etag": it.etag} for it in members]
+        return Request("POST", "/v1/watch", body=to_json({"watches": watches, "cursor": self._cursor}))
+
+    def _deliver(self, members: list[Subscription], response: dict[str, Any]) -> None:
+        self._cursor = response.get("cursor", self._cursor)
+        for change in response["changes"]:
+            if (member := members[change["index"]]).feed is not self:
+                continue
+            # Move it to the end, so that all get a turn if the changes exceed one response.
+            self._members.remove(member)
+            self._members.append(member)
+            if (status := change["status"]) == 200:
+                member.deliver(change["etag"], change["body"])
+            else:
+                error = change["body"]["error"]
+                member.fail(Refused(f"{status} {error['code']}: {error['message']}", status, error["code"]))
 
     def _reject(self, error: Exception) -> None:
         # Lost writes are reported to only one call, so it must be one that is waiting if possible.
@@ -269,3 +306,26 @@ class Feed:
                 member.detach()
             else:
                 member.fail(error)
+
+
+class _StreamProgress:
+    """Each event has all changes since the stream's request, so it repeats those of earlier events."""
+
+    def __init__(self, watches: int) -> None:
+        self.has_started = False
+        self._listed: set[int] = set()
+        self._repeats_left = _REPEATS_PER_REQUEST + watches
+
+    def continues_after(self, event: dict[str, Any]) -> bool:
+        """Returns False if the next changes need a new request, or would be cheaper with one."""
+        earlier, self._listed = self._listed, {change["index"] for change in event["changes"]}
+        self.has_started = True
+        self._repeats_left -= max(0, len(self._listed) - 1)
+        # A watch that is no longer listed has returned to the value that it had at the request.
+        return earlier <= self._listed and "more" not in event and self._repeats_left > 0
+
+
+def _parse_event(data: bytes) -> dict[str, Any]:
+    if (body := parse_object(data)) is None:
+        raise DayflyError(f"not a Dayfly event: {data[:200]!r}")
+    return body

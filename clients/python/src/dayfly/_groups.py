@@ -45,8 +45,7 @@ def group_path(has_reads: bool, has_writes: bool) -> str:
 
 
 def is_groupable(target: str, body: str | None) -> bool:
-    # A decrement of a bounded counter waits for a lease.
-    is_key = target.startswith("/v1/data/") and not target.startswith("/v1/data/bcounter/")
+    is_key = target.startswith("/v1/data/")
     return (is_key or target in ("/v1/batch", "/v1/read")) and len(target) + len(body or "") <= _CALL_LENGTH_MAX
 
 
