@@ -71,14 +71,17 @@ test("a Worker, a Lambda function and a node agree on one counter", async (t) =>
   assert.match((await command("doctor", ...toFlags({ ...settings, cluster: "other" }))).output, /the cluster main/);
 });
 
-/** Delays each request by a round trip, and notes the start of each round trip that overlaps none. */
+/** Delays each request by a round trip. Counts the round trips that overlap none, and notes the commits. */
 async function distantLink(t, url) {
-  const link = { starts: [] };
+  const link = { roundTrips: 0, commits: [] };
   let inFlight = 0;
   link.url = await serve(t, async (near, response) => {
-    if (inFlight++ === 0) link.starts.push(performance.now());
+    if (inFlight++ === 0) link.roundTrips++;
     await sleep(40);
+    const sentAt = performance.now();
     const far = request(url + near.url, { method: near.method, headers: near.headers }, async (reply) => {
+      const isCommit = near.method === "PUT" && near.url.endsWith("/head");
+      if (isCommit) link.commits.push({ sentAt, repliedAt: performance.now(), hasLost: reply.statusCode === 412 });
       await sleep(40);
       inFlight--;
       reply.pipe(response.writeHead(reply.statusCode, reply.headers));
@@ -88,44 +91,37 @@ async function distantLink(t, url) {
   return link;
 }
 
-/**
- * Counts the round trips of a write. A writer loses its turn after a second, so a write during
- * which the machine has stalled shows nothing, and another one is made.
- */
-async function roundTripsOf(link, write) {
-  for (let tries = 0; tries < 10; tries++) {
-    link.starts = [];
-    const began = performance.now();
-    await write();
-    const steps = [began, ...link.starts, performance.now()];
-    if (steps.slice(1).every((at, index) => at - steps[index] < 500)) return link.starts.length;
-  }
-  assert.fail("every write has stalled");
-}
-
-test("a distant node's write takes at most five round trips beside a busy Worker", async (t) => {
+test("beside a busy Worker, a distant node that has lost a commit wins the next one", async (t) => {
   const { edge } = await deploy(t, { vars: { DAYFLY_S3_SECRET: SECRET, BASE_PATH: "/db" } });
   const link = await distantLink(t, edge.url);
   const orders = new Dayfly((await dayfly(t, ["node", ...toFlags(joinSettings(`${link.url}/db`))])).url).gcounter(
     "orders",
   );
-  let ordered = await orders.increment();
-  const order = () => (ordered++, orders.increment());
+  await orders.increment();
   const visits = [];
   const visitors = setInterval(() => visits.push(edge.run("increment", "visits")), 10);
   const counts = [];
   try {
     for (const pauseMs of [0, 0, 0, 300, 1500, 0, 0, 3000, 100, 0]) {
       await sleep(pauseMs);
-      counts.push(await roundTripsOf(link, order));
+      link.roundTrips = 0;
+      await orders.increment();
+      counts.push(link.roundTrips);
     }
   } finally {
     clearInterval(visitors);
   }
   t.diagnostic(`round trips: ${counts}`);
-  assert.ok(Math.max(...counts) <= 5);
+  // A write that begins during a poll also counts the poll's round trips.
+  assert.ok(counts.toSorted((a, b) => a - b)[counts.length / 2] <= 4);
+  // A turn ends after a second, which a stalled machine can use up.
+  const inTurn = link.commits.slice(1).filter(({ repliedAt }, index) => {
+    const { hasLost, sentAt } = link.commits[index];
+    return hasLost && repliedAt - sentAt < 950;
+  });
+  assert.deepEqual(new Set(inTurn.map(({ hasLost }) => hasLost)), new Set([false]));
   assert.equal(Math.max(...(await Promise.all(visits))), visits.length);
-  assert.equal(await edge.run("get", "orders"), ordered);
+  assert.equal(await edge.run("get", "orders"), 1 + counts.length);
 });
 
 test("a writer that abandons its turn holds up the home only briefly", async (t) => {
