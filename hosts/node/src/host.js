@@ -96,7 +96,7 @@ export class Host extends EventEmitter {
     if (!hasBroker) this.#clock.divideJumps(retentionMs, () => this.#settle());
   }
 
-  /** Resolves once the calls that the client has made have finished. `LocalReplica` replaces it. */
+  /** Resolves once the writes that the client has made have finished. `LocalReplica` replaces it. */
   flushCalls = nextTurn;
 
   get isStopped() {

@@ -46,7 +46,7 @@ export class LocalReplica {
     host.once("stopped", () => this.close());
   }
 
-  /** Waits for the calls that have been made. One may need several requests, or wait for others. */
+  /** Waits for the writes that have been made. One may need several requests, or wait for others. */
   async flushCalls() {
     await nextTurn();
     await this.whenIdle?.();

@@ -76,6 +76,7 @@ export class Order {
   #isEdge = isEdgeRuntime();
   #run = 0;
   #isInRun = false;
+  /** The number of unfinished calls that write, or have had to wait. */
   #unfinished = 0;
   /** @type {(() => void)[]} */
   #onIdle = [];
@@ -88,8 +89,9 @@ export class Order {
   enter(/** @type {Claim[]} */ claims) {
     if (!this.#isInRun) Promise.resolve().then(this.#endRun);
     this.#isInRun = true;
-    this.#unfinished++;
-    return new Ticket(claims.map((claim) => this.#phaseFor(claim)));
+    const ticket = new Ticket(claims.map((claim) => this.#phaseFor(claim)));
+    if (ticket.delaysIdle) this.#unfinished++;
+    return ticket;
   }
 
   #endRun = () => {
@@ -111,7 +113,7 @@ export class Order {
   /** Lets later calls proceed. Leaving twice is harmless. */
   leave(/** @type {Ticket} */ ticket) {
     if (ticket.hasLeft) return;
-    if (--this.#unfinished === 0) for (const resolve of this.#onIdle.splice(0)) resolve();
+    if (ticket.delaysIdle && --this.#unfinished === 0) for (const resolve of this.#onIdle.splice(0)) resolve();
     ticket.end();
     for (const phase of ticket.phases) {
       if (ticket.group && ticket.group === phase.group) phase.grouped--;
@@ -141,7 +143,7 @@ export class Order {
     phase.waiting = undefined;
   }
 
-  /** @returns {Promise<void> | undefined} Resolves once all calls on keys have finished. */
+  /** @returns {Promise<void> | undefined} Resolves once all writes and queued reads have finished. */
   whenIdle() {
     return this.#unfinished > 0 ? new Promise((resolve) => this.#onIdle.push(resolve)) : undefined;
   }
@@ -165,6 +167,7 @@ export class Ticket {
       this.#blockers++;
       (phase.waiting ??= []).push(this);
     }
+    this.delaysIdle = this.isBlocked || phases.some(({ mode }) => mode !== READ);
   }
 
   end() {
