@@ -67,10 +67,13 @@ export class Dayfly extends Client {
     const isObject = Object.prototype.toString.call(options) === "[object Object]";
     const db = new Dayfly(isObject ? { ...options, retryStart: options.retryStart ?? false } : options);
     const { deadlineMs = START_TIMEOUT_MS } = options;
-    await within(deadlineMs, undefined, awaitStart(db.#host, db.#started)).catch(() => {
+    await within(deadlineMs, undefined, awaitStart(db.#host, db.#started)).catch(async () => {
       const message = `the replica did not connect and load its data within ${deadlineMs} ms`;
+      const conflict = db.#host.directoryConflict;
       db.#host.leave(0);
-      throw new DayflyError("timeout", [message, db.#host.directoryConflict].filter(Boolean).join(": "));
+      // The replica makes one more attempt to lock the directory, which must not outlast this call.
+      if (conflict) await db.closed;
+      throw new DayflyError("timeout", [message, conflict].filter(Boolean).join(": "));
     });
     db.#checkOpen();
     return db;

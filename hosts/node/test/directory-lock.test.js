@@ -5,7 +5,7 @@ import { readdirSync, writeFileSync } from "node:fs";
 import { Server } from "node:net";
 import { createInterface } from "node:readline";
 import { test } from "node:test";
-import { setImmediate } from "node:timers/promises";
+import { setImmediate, setTimeout as sleep } from "node:timers/promises";
 import { connect } from "dayfly-embedded";
 import { DirectoryStore } from "../src/operations.js";
 import { newCluster, open, scratchDirectory } from "./databases.js";
@@ -115,6 +115,15 @@ test("a start that is abandoned leaves no lock", async (t) => {
   const data = scratchDirectory();
   await assert.rejects(connect({ data, env: {}, deadlineMs: 1 }), { code: "timeout" });
   await open(t, { data });
+});
+
+test("a start that has given up on a directory makes no further attempt", async (t) => {
+  const data = scratchDirectory();
+  await open(t, { data });
+  await assert.rejects(connect({ data, ...IMPATIENT }), inUse());
+  const attempts = t.mock.method(Server.prototype, "listen");
+  await sleep(500);
+  assert.equal(attempts.mock.callCount(), 0);
 });
 
 test("a store that is closed during an attempt leaves no socket", async (t) => {
