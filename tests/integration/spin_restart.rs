@@ -23,7 +23,7 @@ fn a_restart_of_the_broker_loses_nothing() -> Result<()> {
     application.begin_linger(60)?;
     increment()?.value()?;
     control(&["stop_app"])?;
-    let read = application.get("/v1/data/gcounter/n")?;
+    let read = application.read("/v1/data/gcounter/n")?;
     let response = increment()?;
     control(&["start_app"])?;
     ensure!(read.value()? == json!(1), "{read:?}");

@@ -197,6 +197,11 @@ impl SpinApplication {
         self.client()?.get(path)
     }
 
+    /// Like [`Self::get`], but waits for an instance that has loaded the data.
+    pub fn read(&self, path: &str) -> Result<TestResponse> {
+        with_retries(|| self.get(path))
+    }
+
     /// Sends a POST request with a JSON body to the application.
     pub fn post(&self, path: &str, body: &Value) -> Result<TestResponse> {
         let headers = [("content-type".to_owned(), b"application/json".to_vec())];
@@ -205,7 +210,7 @@ impl SpinApplication {
 
     /// Returns the status of whichever instance handles the request.
     pub fn status(&self) -> Result<StatusResponse> {
-        let response = with_retries(|| self.get("/v1/status"))?;
+        let response = self.read("/v1/status")?;
         ensure!(response.status == 200, "{} {}", response.status, String::from_utf8_lossy(&response.body));
         serde_json::from_slice(&response.body).context("the status does not match docs/reference/http-api.md")
     }

@@ -50,8 +50,8 @@ fn damaged_value_is_replaced_with_the_data_of_the_broker_log() -> Result<()> {
     let deployment = SpinDeployment::new(SpinRuntime::Emulator)?;
     let path = store_damaged_price(&deployment, true)?;
     let application = start(&deployment, true)?;
-    ensure!(application.get(PRICE)?.value()? == json!("costs 100"));
+    ensure!(application.read(PRICE)?.value()? == json!("costs 100"));
     await_that("the damaged value is deleted", || Ok(!path.exists()))?;
-    ensure!(deployment.recover(application)?.get(PRICE)?.value()? == json!("costs 100"));
+    ensure!(deployment.recover(application)?.read(PRICE)?.value()? == json!("costs 100"));
     Ok(())
 }

@@ -121,7 +121,7 @@ fn a_write_of_a_peer_is_stored_before_a_stream_reveals_it() -> Result<()> {
         ensure!(lines.any(|text| text.starts_with("data:")), "the stream did not begin");
         post(&node, SHOWN, &json!({"increment": 7}))?;
         ensure!(lines.any(|text| text.contains("\"value\":7")), "the stream did not report the write");
-        ensure!(deployment.recover(application)?.get(SHOWN)?.value()? == json!(7));
+        ensure!(deployment.recover(application)?.read(SHOWN)?.value()? == json!(7));
         node.kill()
     })
 }
@@ -139,7 +139,7 @@ fn while_the_store_fails_no_read_reveals_an_unstored_write() -> Result<()> {
         &["--idle-ms", "120000"],
     )?;
     let increment = || with_retries(|| application.post(SHOWN, &json!({"increment": 1})));
-    let read = || with_retries(|| application.get(SHOWN));
+    let read = || application.read(SHOWN);
     increment()?.value()?;
     let (directory, moved) = (deployment.state.state(), deployment.state.state().with_extension("moved"));
     fs::rename(&directory, &moved)?;
@@ -150,7 +150,7 @@ fn while_the_store_fails_no_read_reveals_an_unstored_write() -> Result<()> {
     application.status()?;
     fs::rename(&moved, &directory)?;
     await_that("the write is stored", || Ok(application.get(SHOWN)?.value().is_ok_and(|value| value == 2)))?;
-    ensure!(deployment.recover(application)?.get(SHOWN)?.value()? == json!(2));
+    ensure!(deployment.recover(application)?.read(SHOWN)?.value()? == json!(2));
     Ok(())
 }
 

@@ -35,7 +35,7 @@ fn many_deltas_are_read_and_deleted_in_few_calls() -> Result<()> {
     await_that("the deltas are compacted", || Ok(count(&application, "keys")? < 5))?;
     let calls = count(&application, "gets")? + count(&application, "deletes")?;
     ensure!(calls < 20, "{}", application.stats()?);
-    ensure!(deployment.recover(application)?.get(VISITS)?.value()? == json!(2));
+    ensure!(deployment.recover(application)?.read(VISITS)?.value()? == json!(2));
     Ok(())
 }
 
@@ -62,7 +62,7 @@ fn instance_that_serves_one_request_compacts_an_overgrown_store() -> Result<()> 
     let deployment = SpinDeployment::new(SpinRuntime::Emulator)?;
     store_deltas(&deployment, 2_100)?;
     let application = deployment.start("1")?;
-    ensure!(application.get(VISITS)?.value()? == json!(1));
+    ensure!(application.read(VISITS)?.value()? == json!(1));
     ensure!(count(&application, "keys")? < 5, "{}", application.stats()?);
     Ok(())
 }

@@ -146,7 +146,7 @@ fn disallowed_origins_are_rejected() -> Result<()> {
             "{response:?}"
         );
     }
-    ensure!(application.get("/v1/data/gcounter/n")?.value()? == json!(2));
+    ensure!(application.read("/v1/data/gcounter/n")?.value()? == json!(2));
     application.kill()
 }
 
@@ -210,19 +210,19 @@ fn writes_survive_eviction_and_platform_restart() -> Result<()> {
     let before = replica(&application.get("/v1/status")?)?;
 
     application.evict()?;
-    let read = application.get("/v1/data/orset/k")?;
+    let read = application.read("/v1/data/orset/k")?;
     ensure!(replica(&read)? != before, "the instance was not dropped");
     ensure!(read.value()?.as_array().context("a set")?.len() == 29, "{read:?}");
-    ensure!(application.get("/v1/data/pncounter/n")?.value()? == json!(60));
+    ensure!(application.read("/v1/data/pncounter/n")?.value()? == json!(60));
 
     application.post("/v1/data/pncounter/n", &json!({"decrement": 1}))?.value()?;
     application.post("/v1/data/orset/k", &json!({"remove": ["a1"]}))?.value()?;
     // After this kill no replica is alive, and nothing more can be saved.
     application.kill()?;
     let application = start(&cluster, &state, &[])?;
-    let read = application.get("/v1/data/orset/k")?;
+    let read = application.read("/v1/data/orset/k")?;
     ensure!(read.value()?.as_array().context("a set")?.len() == 28, "{read:?}");
-    ensure!(application.get("/v1/data/pncounter/n")?.value()? == json!(59));
+    ensure!(application.read("/v1/data/pncounter/n")?.value()? == json!(59));
 
     // A second application has a separate key-value store, so it can only get the data from a peer.
     let other_state = SpinStateDirectory::new()?;
@@ -265,9 +265,9 @@ fn concurrent_writes_across_instances_are_not_lost() -> Result<()> {
     })?;
     ensure!(replicas.len() >= 2, "one replica handled all requests: {replicas:?}");
     let all = json!(CLIENTS * REQUESTS);
-    await_that("the live replicas agree on the sum", || Ok(application.get("/v1/data/gcounter/n")?.value()? == all))?;
+    await_that("the live replicas agree on the sum", || Ok(application.read("/v1/data/gcounter/n")?.value()? == all))?;
     application.evict()?;
-    let sum = application.get("/v1/data/gcounter/n")?.value()?;
+    let sum = application.read("/v1/data/gcounter/n")?.value()?;
     ensure!(sum == all, "{sum} is stored in place of {all}");
     application.kill()
 }
@@ -326,7 +326,7 @@ fn broker_outage_affects_writes_by_confirm_mode() -> Result<()> {
 
     proxy.cut();
     for application in [&by_both, &by_store] {
-        ensure!(application.get("/v1/data/orset/k")?.value()? == json!(["before"]));
+        ensure!(application.read("/v1/data/orset/k")?.value()? == json!(["before"]));
     }
     add(&by_store, "stored")?.value()?;
     let response = add(&by_both, "unconfirmed")?;
@@ -347,7 +347,7 @@ fn broker_outage_affects_writes_by_confirm_mode() -> Result<()> {
     ensure!(node.client()?.get("/v1/data/orset/k")?.value()? == everything);
     // A read may reach a new instance, which has not caught up yet.
     for application in [&by_both, &by_store] {
-        await_that("Spin has all writes", || Ok(application.get("/v1/data/orset/k")?.value()? == everything))?;
+        await_that("Spin has all writes", || Ok(application.read("/v1/data/orset/k")?.value()? == everything))?;
     }
     add(&by_both, "after")?.value()?;
     by_both.kill()?;

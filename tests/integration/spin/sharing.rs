@@ -24,7 +24,7 @@ fn later_node_gets_the_stored_data_with_the_next_request() -> Result<()> {
         application.post(VISITS, &json!({"increment": 3}))?.value()?;
         await_no_instance(&deployment.cluster)?;
         let node = deployment.node()?;
-        ensure!(application.get(VISITS)?.value()? == json!(3));
+        ensure!(application.read(VISITS)?.value()? == json!(3));
         await_no_instance(&deployment.cluster)?;
         let read = node.client()?.send("GET", VISITS, &[("dayfly-fresh".into(), "true".into())], b"")?;
         ensure!(read.value()? == json!(3) && node.status()?.complete, "{read:?}");
