@@ -264,8 +264,8 @@ class Feed:
         cluster, request = self._requester.cluster, self._shared_request(members)
         request.headers["accept"] = EVENTS
         began, parser, progress = time.monotonic(), EventParser(), _StreamProgress(len(members))
-        outcome = yield from cluster.attempt(cluster.preferred, request, {}, cluster.silence)
-        with suppress(*CONNECTION_ERRORS):
+        outcome = yield from cluster.attempt(index := cluster.preferred, request, {}, cluster.silence)
+        try:
             while isinstance(outcome, Success) and (chunk := (yield Receive())) is not None:
                 for _, data in parser.feed(chunk):
                     event = _parse_event(data)
@@ -276,6 +276,8 @@ class Feed:
                         return
                 if chunk.startswith(b":") and not any(it.waiters for it in members):
                     return
+        except CONNECTION_ERRORS:
+            cluster.leave(index)
         if not job.is_cancelled:
             self._can_stream = progress.has_started and time.monotonic() - began > _STREAM_SECONDS_MIN
 
