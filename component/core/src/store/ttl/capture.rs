@@ -28,6 +28,7 @@ impl Ttls {
         let ttl = self.generations.iter().rfind(|ttl| self.may_capture(store, cell, ttl))?;
         let born = ttl.span.born;
         free.retain(|value| value.own.is_none_or(|own| ttl.outlasts(own.span.written)));
+        free.retain(|value| !self.has_capture(ttl, value));
         if self.leaf == DataType::IVar {
             // An `ivar` has the TTL of the write that won.
             let best = self.visible().filter(|value| value.home == Some(born)).map(|value| value.rank).max();
@@ -39,6 +40,14 @@ impl Ttls {
         let listed = free.iter().map(|value| Listed::Value(value.dot)).collect();
         let cover = Cover { time, review_at: ttl.expiry.at, is_weak: true, listed };
         (!cover.listed.is_empty() && ttl.outlasts(time)).then_some(cover)
+    }
+
+    /// Returns whether a replica has already captured `value` for the generation of `ttl`. If that
+    /// cover does not count, nor would another, and replicas would never stop writing them.
+    fn has_capture(&self, ttl: &Deadline, value: &TimedValue) -> bool {
+        let captures = self.covers.iter().filter(|entry| entry.is_capture).map(|entry| &entry.cover);
+        let mut listing = captures.filter(|cover| cover.listed.contains(&Listed::Value(value.dot)));
+        listing.any(|cover| ttl.outlasts(cover.time) && self.generation(cover.time).is_some_and(|it| it.dot == ttl.dot))
     }
 
     fn may_capture(&self, store: &Store, cell: &Cell, ttl: &Deadline) -> bool {
