@@ -63,7 +63,9 @@ impl ItemChecker<'_> {
         };
         // A write without a TTL to an expired item starts a generation that never ends.
         let records_start = event.deadline.is_some() || self.item.ttls.intersects(self.known.may);
-        let started = (self.same_starts(event) | this).filter(|_| may_start && records_start);
+        // A new TTL also starts one if the current generation lists an expired value (rule 3).
+        let may_restart = event.deadline.is_some() && states.may_be_expired.intersects(self.item.writes);
+        let started = (self.same_starts(event) | this).filter(|_| (may_start && records_start) || may_restart);
         let roots = continued.flat_map(|ttl| EventSet::of(self.placement(ttl).root));
         let root = roots.only().filter(|_| !may_start).unwrap_or(index);
         let generations = self.generations_of(if event.deadline.is_some() { continued } else { current }) | started;
