@@ -16,8 +16,11 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 const WRITES_PER_SECOND: [u32; 3] = [0, 6, 100];
-/// The database holds this many registers of this size.
-const REGISTERS: usize = 20;
+const WORKLOADS: [Workload; 2] = [
+    Workload { name: "lambda/busy", reads: 100, registers: 0 },
+    // This is long enough to include maintenance.
+    Workload { name: "lambda/maintenance", reads: 600, registers: 20 },
+];
 const REGISTER_BYTES: usize = 50_000;
 /// The number of requests after which the environments are counted.
 const BACK_TO_BACK: usize = 200;
@@ -25,6 +28,14 @@ const BACK_TO_BACK: usize = 200;
 const CLIENT_PAUSE: Duration = Duration::from_millis(10);
 /// The time for which an environment is frozen before each request whose bill is measured.
 const FROZEN: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy)]
+struct Workload {
+    name: &'static str,
+    reads: usize,
+    /// The number of large registers in the database.
+    registers: usize,
+}
 
 /// The bill of one client's reads.
 #[derive(Debug, Serialize)]
@@ -40,8 +51,12 @@ pub struct BusyBill {
 }
 
 pub fn measure(arguments: &BenchmarkArguments) -> Result<Vec<BusyBill>> {
-    // A full run is long enough to include maintenance.
-    let runs = if arguments.quick { 30 } else { 600 };
+    let bills = WORKLOADS.into_iter().map(|workload| measure_workload(workload, arguments));
+    Ok(bills.collect::<Result<Vec<_>>>()?.into_iter().flatten().collect())
+}
+
+fn measure_workload(workload: Workload, arguments: &BenchmarkArguments) -> Result<Vec<BusyBill>> {
+    let runs = if arguments.quick { 30 } else { workload.reads };
     let get = url_event(&TestRequest { method: "GET".into(), path: PATH.into(), ..TestRequest::default() });
     let read = json!({"op": "read"});
     let cases = [
@@ -52,12 +67,14 @@ pub fn measure(arguments: &BenchmarkArguments) -> Result<Vec<BusyBill>> {
     ];
     let mut bills = Vec::new();
     for (host, code, event, peer) in cases {
-        for rate in WRITES_PER_SECOND.into_iter().filter(|_| arguments.is_selected(&format!("lambda/busy/{host}"))) {
+        let is_selected = |rate: &u32| arguments.is_selected(&format!("{}/{host}/{rate}", workload.name));
+        for rate in WRITES_PER_SECOND.into_iter().filter(is_selected) {
             let cluster = fresh_cluster("busy");
             let settings =
                 LambdaPlatformSettings { code: code.clone(), ..LambdaPlatformSettings::for_cluster(&cluster) };
             let platform = LambdaPlatform::start(settings);
-            bills.push(while_writing(peer.start(&cluster)?, rate, || bill(host, rate, &platform, event, runs))?);
+            let post = peer.start(&cluster, workload.registers)?;
+            bills.push(while_writing(post, rate, || bill(host, rate, &platform, event, runs))?);
         }
     }
     Ok(bills)
@@ -74,7 +91,7 @@ enum WritingPeer {
 type Post = Box<dyn Fn(&str, Value) -> Result<TestResponse> + Send>;
 
 impl WritingPeer {
-    fn start(self, cluster: &str) -> Result<Post> {
+    fn start(self, cluster: &str, registers: usize) -> Result<Post> {
         let post: Post = match self {
             Self::Node => {
                 let node = NodeProcess::start(cluster, "node", &[])?;
@@ -89,7 +106,7 @@ impl WritingPeer {
                 })
             }
         };
-        for number in 0..REGISTERS {
+        for number in 0..registers {
             post(&format!("/v1/data/lwwregister/{number}"), json!({"set": "x".repeat(REGISTER_BYTES)}))?.value()?;
         }
         post(PATH, json!({"increment": 1}))?.value()?;

@@ -1,6 +1,6 @@
 //! Measures the packaged Lambda function: startup time, memory use, and the hourly cost of a
 //! database with sixteen replicas. `lambda/short` measures the layer and the npm package, and
-//! `lambda/busy` all three beside a replica that takes writes.
+//! `lambda/busy` and `lambda/maintenance` all three beside a replica that takes writes.
 //!
 //! `cargo xtask bench lambda [--quick] [--json]` starts a RabbitMQ and runs the files from the zip
 //! under `dayfly_tests::platform`, which freezes processes with SIGSTOP and bills as AWS does. The
