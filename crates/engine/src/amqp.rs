@@ -4,7 +4,7 @@
 //! do not use this engine. The topology is declared when a replica attaches.
 //!
 //! Each link (a replica's attachment to the broker) publishes on one connection and consumes on
-//! another, and up to [`LINKS_MAX`] links share both. During a memory or disk alarm, RabbitMQ stops
+//! another, and up to `LINKS_MAX` links share both. During a memory or disk alarm, RabbitMQ stops
 //! reading from connections that publish. Acknowledgements must still get through, because they
 //! free the space that clears the alarm.
 //!

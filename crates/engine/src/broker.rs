@@ -135,7 +135,7 @@ pub trait Link: Send {
     /// replica processes that many before it serves requests.
     fn backlog(&self) -> usize;
 
-    /// Checks that the broker responds within [`PROBE_MAX`]. If it does not, the next event is
+    /// Checks that the broker responds within `PROBE_MAX`. If it does not, the next event is
     /// [`LinkEvent::Broken`].
     ///
     /// Call this after the process was paused, since the connection may have died without any

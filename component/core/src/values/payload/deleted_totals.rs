@@ -2,7 +2,7 @@
 //! amounts, with which any replica can correct a concurrent increment (`store/baselines.rs`).
 //!
 //! A record is stored as the deadline of an element in a set with a reserved name. The element is a
-//! JSON array of [`StoredTotal`].
+//! JSON array of `StoredTotal`.
 
 use serde::{Deserialize, Serialize};
 
