@@ -1,7 +1,7 @@
 //! Local indexes that let reads of a size or a ranking skip the scan of a large collection.
 //!
 //! The first such read builds the index. A write only notes the name of its item, and the next read
-//! looks at those items again. An index that nobody reads is dropped.
+//! looks at those items again. An index that is no longer read is dropped.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
