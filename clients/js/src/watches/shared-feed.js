@@ -113,8 +113,8 @@ export class SharedFeed {
 
   /** A stream reveals a frozen replica only after the default silence. */
   #mayStream() {
-    const arePatient = [...this.#members].every(({ silenceMs }) => silenceMs >= SILENCE_MS);
-    return this.#canStream && !this.#hasNewMembers && arePatient && this.#isAwaited();
+    if (!this.#canStream || this.#hasNewMembers) return false;
+    return [...this.#members].every(({ silenceMs }) => silenceMs >= SILENCE_MS) && this.#isAwaited();
   }
 
   #body(/** @type {Subscription[]} */ members) {
