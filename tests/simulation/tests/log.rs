@@ -13,7 +13,7 @@ use dayfly_simulation::node::SimNodeId;
 use dayfly_simulation::plan::SimPlan;
 use dayfly_simulation::types::KeyAction;
 
-use crate::{cluster, converge, join, operate, status, value};
+use crate::{cluster, converge, fresh_reads, join, operate, status, value};
 
 const LOG_BYTES: u64 = 16 << 20;
 /// Interval at which an idle replica announces how much longer it will run.
@@ -365,4 +365,23 @@ fn replica_stops_reporting_loading_after_replay() {
     let digests: Vec<Digest> =
         frames.iter().filter(|(published, _)| published.from == next).map(|(_, frame)| frame.root).collect();
     assert!(!digests.is_empty() && !digests.contains(&Digest::STILL_LOADING), "{digests:?}");
+}
+
+/// The host abandons the replay of a replica that completes from a peer, so no last batch arrives.
+#[test]
+fn replica_that_completes_from_a_peer_during_its_replay_serves_fresh_reads() {
+    let mut cluster = cluster(logging());
+    let first = join(&mut cluster, "first", true);
+    converge(&mut cluster);
+    add(&mut cluster, first, 0..3);
+    cluster.freeze(first);
+    let next = join(&mut cluster, "next", false);
+    cluster.replay(next, &[], false).expect("a replay");
+    assert_eq!(status(&mut cluster, next, "complete"), false);
+    cluster.thaw(first).expect("a thaw");
+    cluster.run_for(1_000).expect("a run");
+    assert_eq!(status(&mut cluster, next, "complete"), true);
+    for id in [first, next] {
+        assert_eq!(fresh_reads::read(&mut cluster, id, "true").1, "true");
+    }
 }

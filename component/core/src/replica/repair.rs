@@ -75,6 +75,10 @@ impl AntiEntropy {
                 node.broadcast.heartbeat_at = Some(turn.now.plus_ms(CLOSING_HEARTBEAT_MS));
             }
         }
+        if node.repair.is_complete() {
+            // A bootstrap from a peer can overtake a replay, whose last batch then never arrives.
+            node.loading.announce_at = None;
+        }
         let has_completed = node.is_awake && node.repair.is_complete() && !self.has_announced_complete;
         if has_completed {
             self.has_announced_complete = true;
