@@ -1,6 +1,8 @@
 //! Parses JSON (RFC 8259) from clients without losing numeric precision. `serde_json` validates the
-//! syntax and splits arrays and objects, but numbers keep their original text, because
-//! `serde_json::Value` would round them to 64 bits.
+//! syntax, but numbers keep their original text, because `serde_json::Value` would round them to 64
+//! bits.
+
+mod reader;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,14 +10,12 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use crate::error::{RequestError, excerpt, quoted};
+use self::reader::JsonReader;
+use crate::error::{RequestError, excerpt};
 use crate::values::number;
 
 /// Maximum nesting depth of arrays and objects.
 pub const NESTING_MAX: usize = 64;
-
-/// Estimated memory of one parsed value in bytes, excluding its text.
-const VALUE_BYTES: usize = 64;
 
 /// The members of a JSON object, sorted by name and without duplicate names.
 pub type JsonMembers<'j> = Vec<(Cow<'j, str>, Json<'j>)>;
@@ -125,54 +125,8 @@ pub fn with_normal_numbers(text: &str) -> Cow<'_, str> {
 impl<'j> Json<'j> {
     /// Parses a value, and rejects it if it nests deeper than `levels` or needs more than
     /// `max_bytes` of memory.
-    pub fn read(value: &'j RawValue, levels: usize, mut max_bytes: usize) -> Result<Self, RequestError> {
-        Self::read_part(value, levels, &mut max_bytes)
-    }
-
-    fn read_part(value: &'j RawValue, levels: usize, remaining_bytes: &mut usize) -> Result<Self, RequestError> {
-        let text = value.get();
-        let is_nested = text.starts_with(['[', '{']);
-        // Charge arrays and objects for their full length. They are rescanned at each nesting
-        // level, so this bounds CPU time too.
-        let cost = VALUE_BYTES + if is_nested { text.len() } else { 0 };
-        *remaining_bytes = remaining_bytes.checked_sub(cost).ok_or(RequestError::PayloadTooLarge)?;
-        if is_nested && levels == 0 {
-            return Err(RequestError::BadJson(format!(
-                "arrays and objects are nested more than {NESTING_MAX} levels deep"
-            )));
-        }
-        Ok(match text.as_bytes()[0] {
-            b'n' => Self::Null,
-            b't' => Self::Bool(true),
-            b'f' => Self::Bool(false),
-            b'"' => Self::Text(unescaped(text)?),
-            b'[' => {
-                let parts = elements(value).expect("the grammar was checked").into_iter();
-                Self::Array(
-                    parts.map(|part| Self::read_part(part, levels - 1, remaining_bytes)).collect::<Result<_, _>>()?,
-                )
-            }
-            b'{' => {
-                let Members::<&RawValue>(parts) = serde_json::from_str(text).expect("the grammar was checked");
-                let mut read = |(name, value): (&'j RawValue, &'j RawValue)| {
-                    Ok((unescaped(name.get())?, Self::read_part(value, levels - 1, remaining_bytes)?))
-                };
-                let mut members: JsonMembers<'j> =
-                    parts.into_iter().map(&mut read).collect::<Result<_, RequestError>>()?;
-                members.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-                if let Some(pair) = members.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-                    // Reject duplicate names, since one of the values would otherwise be lost
-                    // silently.
-                    let twice = format!("the property {} appears twice in one object", quoted(&pair[0].0));
-                    return Err(RequestError::BadRequest(twice));
-                }
-                Self::Object(members)
-            }
-            _ => {
-                number::check(text).map_err(RequestError::BadJson)?;
-                Self::Number(text)
-            }
-        })
+    pub fn read(value: &'j RawValue, levels: usize, max_bytes: usize) -> Result<Self, RequestError> {
+        JsonReader::new(value, max_bytes).value(levels)
     }
 
     /// Serialises the value canonically: without whitespace, with members sorted by name, and with
@@ -188,7 +142,7 @@ impl<'j> Json<'j> {
             Self::Null => text.push_str("null"),
             Self::Bool(value) => text.push_str(if *value { "true" } else { "false" }),
             Self::Number(written) => text.push_str(&number(written)),
-            Self::Text(content) => write_text(content, text),
+            Self::Text(content) => push_text(text, content),
             Self::Array(values) => {
                 text.push('[');
                 for (index, value) in values.iter().enumerate() {
@@ -201,7 +155,7 @@ impl<'j> Json<'j> {
                 text.push('{');
                 for (index, (name, value)) in members.iter().enumerate() {
                     text.push_str(if index == 0 { "" } else { "," });
-                    write_text(name, text);
+                    push_text(text, name);
                     text.push(':');
                     value.write(number, text);
                 }
@@ -209,10 +163,6 @@ impl<'j> Json<'j> {
             }
         }
     }
-}
-
-fn write_text(content: &str, text: &mut String) {
-    text.push_str(&self::text(content));
 }
 
 /// Decodes a well-formed JSON string literal, removing the quotes and escape sequences.
