@@ -66,9 +66,24 @@ const TOTAL_BYTES: usize = 160;
 /// at deletion time would keep deletions from freeing memory.
 #[derive(Debug)]
 pub(super) struct DeletedTotals {
-    totals: Recent<(WriterId, Cell), Baseline>,
+    totals: Recent<TotalKey, Baseline>,
     /// Deleted totals whose writer may have a newer total in the same counter.
     reappeared: Vec<DeletedTotal>,
+}
+
+/// A writer's total in a counter. The hash decides most comparisons, since the fields of a large
+/// map differ only late in their cells.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct TotalKey {
+    hash: u32,
+    writer: WriterId,
+    counter: Cell,
+}
+
+impl TotalKey {
+    fn new(counter: Cell, writer: WriterId) -> Self {
+        Self { hash: counter.hash(), writer, counter }
+    }
 }
 
 impl Default for DeletedTotals {
@@ -80,7 +95,7 @@ impl Default for DeletedTotals {
 impl DeletedTotals {
     /// Remembers `total`, unless a later one of the same writer was deleted too.
     pub fn insert(&mut self, counter: Cell, total: Baseline) {
-        let (bytes, key) = (TOTAL_BYTES + counter.text_bytes(), (total.up_to.writer, counter));
+        let (bytes, key) = (TOTAL_BYTES + counter.text_bytes(), TotalKey::new(counter, total.up_to.writer));
         if self.totals.get(&key).is_none_or(|known| known.up_to < total.up_to) {
             self.totals.insert(key, total, bytes as u64);
         }
@@ -88,9 +103,9 @@ impl DeletedTotals {
 
     pub fn note_arrival(&mut self, counter: &Cell, writer: WriterId) {
         if !self.totals.is_empty()
-            && let Some(((_, counter), total)) = self.totals.remove(&(writer, counter.clone()))
+            && let Some((key, total)) = self.totals.remove(&TotalKey::new(counter.clone(), writer))
         {
-            self.reappeared.push((counter, total));
+            self.reappeared.push((key.counter, total));
         }
     }
 }
@@ -108,7 +123,7 @@ impl Store {
 
     /// Returns the total of `writer` that was recently deleted from `counter`.
     pub fn deleted_total(&self, counter: &Cell, writer: WriterId) -> Option<Baseline> {
-        self.deleted_totals.totals.get(&(writer, counter.clone())).copied()
+        self.deleted_totals.totals.get(&TotalKey::new(counter.clone(), writer)).copied()
     }
 
     /// Takes the deleted totals whose writers may have a newer total in the same counter.
