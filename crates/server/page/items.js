@@ -1,6 +1,6 @@
 // Splits a value into items, and turns an edit of an item into operations.
 
-import { isObject } from "../client/api/handles.js";
+import { isObject } from "../client/base/json.js";
 import { JsonNumber, stringify } from "../client/index.js";
 import { excerpt } from "./format.js";
 

@@ -9,6 +9,7 @@ use super::{body, query};
 use crate::error::RequestError;
 use crate::http::Request;
 use crate::ids::digest::hash;
+use crate::types::export::ExportValue;
 use crate::views::query::bad_request;
 
 /// Upper bounds on the bytes that one item and its deadline add to a frame, apart from their text.
@@ -44,7 +45,8 @@ pub struct ImportBatch {
     pub replaces: bool,
     /// For a dry run, how much the earlier lines of the same export would add to the store.
     pub earlier_bytes: u64,
-    /// A cryptographic hash of the lines, which identifies repetitions of this request.
+    /// A cryptographic hash of the lines, which identifies repetitions of this request. It is 0
+    /// unless the request writes counters, since only those need an idempotency key.
     pub digest: u64,
     /// An estimate of the frame size that the lines need, whatever the state of the replica.
     pub frame_bytes: usize,
@@ -94,13 +96,19 @@ impl ImportBatch {
                 self.lines.push(ImportLine { number, content });
             }
         }
-        self.digest = hash([&fingerprint(&selected)[..]]);
+        if !self.is_dry_run && self.contents().any(is_count) {
+            self.digest = hash([&fingerprint(&selected)[..]]);
+        }
         Ok(())
     }
 
     pub fn contents(&self) -> impl Iterator<Item = &ExportLine> {
         self.lines.iter().map(|line| &line.content)
     }
+}
+
+fn is_count(line: &ExportLine) -> bool {
+    matches!(line, ExportLine::Piece(piece) if matches!(piece.value, ExportValue::Count(_)))
 }
 
 /// As in an export, a prefix selects only keys.

@@ -64,22 +64,24 @@ pub fn lines(mut input: impl Read + Seek) -> anyhow::Result<impl Iterator<Item =
     Ok(std::iter::from_fn(move || next().transpose()))
 }
 
-/// Passes the lines to `send` in batches of at most `max_bytes`, or of one longer line. The batches
-/// depend only on the lines, which lets replicas recognize those of a repeated import.
+/// Passes the lines to `send` in batches of at most `max_bytes`, or of one longer line. After a
+/// batch for which `send` returns false, the next ones are smaller. They thus depend only on the
+/// lines and the frame size, which lets replicas recognize those of a repeated import.
 pub fn in_batches(
     lines: impl Iterator<Item = anyhow::Result<BackupLine>>,
     max_bytes: usize,
-    mut send: impl FnMut(&[BackupLine]) -> anyhow::Result<()>,
+    mut send: impl FnMut(&[BackupLine]) -> anyhow::Result<bool>,
 ) -> anyhow::Result<()> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let (mut batch, mut bytes, mut limit) = (Vec::new(), 0, max_bytes);
     for line in lines {
         let line = line?;
-        if bytes > 0 && bytes + line.text.len() > max_bytes {
-            send(&std::mem::take(&mut batch))?;
+        if bytes > 0 && bytes + line.text.len() > limit {
+            let has_fit = send(&std::mem::take(&mut batch))?;
+            limit = if has_fit { max_bytes.min(limit + limit.div_ceil(16)) } else { bytes / 2 };
             bytes = 0;
         }
         bytes += line.text.len() + 1;
         batch.push(line);
     }
-    if batch.is_empty() { Ok(()) } else { send(&batch) }
+    if batch.is_empty() { Ok(()) } else { send(&batch).map(drop) }
 }

@@ -18,8 +18,8 @@ use crate::client::path;
 use crate::client::text::{counted, grouped};
 use crate::{Failure, ProgressReporter};
 
-/// Most batches of this size fit in a frame of the default size. The others are halved.
-const BATCH_BYTES: usize = 16 << 10;
+/// A batch of this size with plain values fits in a frame of the default size.
+const BATCH_BYTES: usize = 48 << 10;
 /// A dry run writes no frame, so its batches can be larger.
 const DRY_RUN_BATCH_BYTES: usize = 256 << 10;
 
@@ -139,10 +139,10 @@ impl<'a> ImportPass<'a> {
         let length = input.metadata()?.len().max(1);
         let progress = ProgressReporter::begin(self.args.quiet, Some(length), "{bar:30} {msg}");
         let outcome = file::in_batches(file::lines(input)?, max_bytes, |batch| {
-            self.send(batch)?;
+            let has_fit = self.send(batch)?;
             let (end, items) = (batch.last().map_or(0, |line| line.end), self.totals.imported);
             progress.update(end, || format!("{verb} {} ({}%)", counted(items, "item"), end * 100 / length));
-            Ok(())
+            Ok(has_fit)
         });
         progress.end();
         outcome?;
@@ -166,12 +166,14 @@ impl<'a> ImportPass<'a> {
         path::with_query("/v1/import", &parameters)
     }
 
-    fn send(&mut self, batch: &[BackupLine]) -> Result<(), Failure> {
+    /// Returns false if the batch had to be divided.
+    fn send(&mut self, batch: &[BackupLine]) -> Result<bool, Failure> {
         let (path, body) = (self.path(), batch.iter().map(|line| &*line.text).collect::<Value>().to_string());
         let request = if self.is_dry_run { JobClient::read } else { JobClient::write };
         let added: ImportTotals = match request(self.client, "POST", &path, Some(&body)) {
             Err(Failure::Rejected(error)) if error.status == 413 && batch.len() > 1 => {
-                return batch.chunks(batch.len().div_ceil(2)).try_for_each(|half| self.send(half));
+                batch.chunks(batch.len().div_ceil(2)).try_for_each(|half| self.send(half).map(drop))?;
+                return Ok(false);
             }
             outcome => parsed(&outcome?)?,
         };
@@ -180,6 +182,6 @@ impl<'a> ImportPass<'a> {
         self.totals.bytes += added.bytes;
         self.totals.next = added.next;
         self.totals.first.extend(added.first);
-        Ok(())
+        Ok(true)
     }
 }
