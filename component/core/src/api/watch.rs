@@ -20,6 +20,10 @@ use crate::values::json;
 
 pub const PATH: &str = "/v1/watch";
 const WATCHES_MAX: usize = 1_000;
+/// A new request costs about as much as this many repeated changes, and one more for each watch.
+const REPEATS_PER_REQUEST: usize = 100;
+/// After a larger event the client polls, which it paces by the size of the responses.
+const EVENT_MAX_BYTES: usize = 16 << 10;
 const CURSOR_WRITERS_MAX: usize = 64;
 /// How long a cursor stays valid. If the writes that it refers to were lost, no replica can catch
 /// up with it, so without a limit the watch would stall forever.
@@ -53,7 +57,9 @@ pub struct WatchCursor {
 #[derive(Default)]
 pub struct WatchChanges {
     items: Vec<u8>,
-    is_event: bool,
+    count: usize,
+    /// For an event, the most changes that are cheaper to repeat than a new request.
+    repeats_max: Option<usize>,
     /// Whether some watches were left for the next request.
     pub is_partial: bool,
 }
@@ -80,7 +86,9 @@ impl WatchList {
 
     /// Begins the response.
     pub fn changes(&self) -> WatchChanges {
-        WatchChanges { items: Vec::new(), is_event: self.is_stream, is_partial: false }
+        // If each event adds a change, the first `n` events repeat about n² / 2.
+        let repeats_max = self.is_stream.then(|| (2 * (REPEATS_PER_REQUEST + self.watches.len())).isqrt());
+        WatchChanges { repeats_max, ..WatchChanges::default() }
     }
 
     /// Returns whether the client has just been served by a replica with writes that `store` lacks.
@@ -163,6 +171,7 @@ impl WatchChanges {
         self.items.extend_from_slice(br#""body":"#);
         self.items.extend_from_slice(&response.body);
         self.items.push(b'}');
+        self.count += 1;
         true
     }
 
@@ -170,11 +179,12 @@ impl WatchChanges {
     pub fn finish(self, cursor: impl FnOnce() -> Option<WatchCursor>) -> ApiResponse {
         let cursor = (!self.items.is_empty()).then(cursor).flatten();
         let cursor = cursor.map(|it| format!(r#","cursor":"{}-{}""#, it.at.0, token::encode(&it.writers)));
-        // The same watches would be left out of each further event, so the client must ask again.
-        let more: &[u8] = if self.is_event && self.is_partial { br#","more":true"# } else { b"" };
+        // Each further event would repeat these changes, and leave out the same watches.
+        let needs_request = |max| self.is_partial || self.count > max || self.items.len() > EVENT_MAX_BYTES;
+        let more: &[u8] = if self.repeats_max.is_some_and(needs_request) { br#","more":true"# } else { b"" };
         let response = ApiResponse::json(200, [br#"{"changes":["#, &self.items[..], b"]", more].concat());
         // A stream sends an event when the ETag changes, so that must not cover the cursor.
-        let mut response = if self.is_event { response.with_etag() } else { response };
+        let mut response = if self.repeats_max.is_some() { response.with_etag() } else { response };
         response.body.extend(cursor.unwrap_or_default().bytes().chain(*b"}"));
         response
     }
@@ -223,6 +233,19 @@ mod tests {
                 prop_assert_eq!(&serde_json::from_slice::<Value>(&response.body).unwrap()["changes"][0]["status"], 403);
             }
         }
+    }
+
+    #[test]
+    fn an_event_asks_for_a_new_request_once_its_changes_are_costly_to_repeat() {
+        let has_more = |watches: usize, changes: usize, digits: usize| {
+            let body = json!({"watches": vec![json!({"path": "/v1/data/gcounter/k"}); watches]}).to_string().into();
+            let headers = vec![("accept".into(), "text/event-stream".into())];
+            let mut event = WatchList::parse(&Request { body, headers, ..Request::default() }).unwrap().changes();
+            (0..changes).for_each(|index| _ = event.push(index, &ApiResponse::json(200, vec![b'1'; digits])));
+            String::from_utf8(event.finish(|| None).body).unwrap().contains("more")
+        };
+        assert_eq!([has_more(10, 10, 1), has_more(1_000, 40, 1)], [false; 2]);
+        assert_eq!([has_more(1_000, 50, 1), has_more(10, 1, 20_000)], [true; 2]);
     }
 
     #[test]
