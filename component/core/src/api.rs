@@ -216,7 +216,11 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
     let (context, _) = header::token(&request.headers, "dayfly-context")?.unwrap_or_default();
     let observed = header::observed(&request.headers)?.map(Rc::new);
     let freshness = header::freshness(&request.headers)?;
-    let is_read = !kind.is_write() && !matches!(kind, CallKind::Snapshot | CallKind::Watch(_));
+    let is_read = match &kind {
+        CallKind::Group(group) => group.kind.has_reads(),
+        CallKind::Snapshot | CallKind::Watch(_) => false,
+        other => !other.is_write(),
+    };
     if freshness.is_some() && (!is_read || header::accepts_events(&request.headers)) {
         return Err(RequestError::BadRequest("dayfly-fresh is for reads, and not for writes or watches".into()));
     }
@@ -224,7 +228,7 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
         CallKind::Write { .. } => (header::idempotency_key(request)?, header::claim(&request.headers)),
         // An import derives its idempotency key from its lines.
         CallKind::Import(_) => (None, header::claim(&request.headers)),
-        CallKind::Group(_) if !is_read => (None, header::claim(&request.headers)),
+        CallKind::Group(_) if kind.is_write() => (None, header::claim(&request.headers)),
         _ => (None, freshness.and_then(|_| header::claim(&request.headers))),
     };
     let needs_broker = matches!(kind, CallKind::Write { .. } | CallKind::Group(_)) || freshness.is_some();

@@ -139,6 +139,22 @@ fn awaited_frame_has_every_applied_write() {
 }
 
 #[test]
+fn overwritten_values_take_no_room_in_the_frame() {
+    let (mut writer, mut peer) = (start("a", 1), start("b", 2));
+    let path = |key| format!("/v1/data/lwwregister/{key}");
+    let set = |key, letter: &str| json!({"method": "POST", "path": path(key), "body": {"set": letter.repeat(40_000)}});
+    // This value is in an earlier frame, so overwriting it makes no room.
+    send_alone(&mut writer, 1, &set("other", "x"));
+    let calls = [set("k", "a"), set("k", "b"), set("k", "c"), set("other", "y")];
+    let (mut response, results) = send_group(&mut writer, 2, WRITES, &calls);
+    assert_eq!(Vec::from_iter(results.iter().map(is_deferred)), [false, false, false, true]);
+    response.effects.frames.retain(|frame| Some(frame.id) == response.after);
+    peer.call(3, |replica, turn| replica.receive(&bodies(&response.effects), turn));
+    let read = send_alone(&mut peer, 4, &json!({"method": "GET", "path": path("k")}));
+    assert_eq!(read[1]["value"], "c".repeat(40_000));
+}
+
+#[test]
 fn write_does_not_overtake_a_deferred_one() {
     let mut stepped = start("a", 1);
     let set = |key: &str, value: Value| json!({"type": "lwwregister", "key": key, "set": value});

@@ -140,6 +140,30 @@ fn concurrent_reads_share_a_probe() {
 }
 
 #[test]
+fn fresh_group_has_the_acknowledged_writes_and_applies_its_own_once() {
+    let (mut cluster, nodes) = start(1, 100);
+    let stock = "/v1/data/bcounter/stock";
+    let post =
+        |path: &str, body: Value| Request { method: "POST".into(), body: body.to_string().into(), ..get_request(path) };
+    let frame = cluster.query(nodes[1], &post(stock, json!({"increment": 5}))).unwrap().after.unwrap();
+    while !cluster.confirmed.as_ref().unwrap().contains_key(&(nodes[1], frame)) {
+        cluster.run_for(1).unwrap();
+    }
+    let get = json!({"method": "GET", "path": stock});
+    let calls = json!([get, {"method": "POST", "path": stock, "body": {"decrement": 2}}, get]);
+    let mut group = Request { headers: fresh_read("true").headers, ..post("/v1/group/mixed", calls) };
+    assert!(attempt(&mut cluster, nodes[0], &mut group).is_none());
+    let response = (0..500).find_map(|_| {
+        cluster.run_for(10).unwrap();
+        attempt(&mut cluster, nodes[0], &mut group)
+    });
+    let response = response.expect("the group is served");
+    let body: Value = serde_json::from_slice(&response.body).unwrap();
+    assert_eq!([0, 1, 2].map(|index| &body["results"][index]["body"]["value"]), [5, 3, 3], "{body}");
+    assert_eq!((header(&response, "dayfly-fresh"), response.after.is_some()), (Some("true"), true));
+}
+
+#[test]
 fn only_a_best_effort_read_succeeds_in_an_outage() {
     for is_silent in [false, true] {
         let (mut cluster, nodes) = start(1, 100);

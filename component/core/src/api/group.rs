@@ -11,7 +11,7 @@ use crate::types::operation::Operation;
 pub const READS_PATH: &str = "/v1/group/reads";
 pub const WRITES_PATH: &str = "/v1/group/writes";
 pub const MIXED_PATH: &str = "/v1/group/mixed";
-pub const CALLS_MAX: usize = 256;
+pub const CALLS_MAX: usize = 1_024;
 /// The headers that belong to a call. All others belong to the group.
 const CALL_HEADERS: [&str; 4] = ["idempotency-key", "dayfly-retry", "dayfly-observed", "prefer"];
 
@@ -19,7 +19,7 @@ const CALL_HEADERS: [&str; 4] = ["idempotency-key", "dayfly-retry", "dayfly-obse
 pub enum GroupKind {
     Reads,
     Writes,
-    /// Reads and writes. A host admits it as a write.
+    /// Reads and writes. A host admits it as a write, but it may be fresh.
     Mixed,
 }
 

@@ -152,7 +152,7 @@ pub static ROUTES: [ApiRoute; 27] = [
         path: group::MIXED_PATH,
         id: "group_mixed",
         summary: "Run many independent reads and writes",
-        headers: &["dayfly-after", "dayfly-context", "prefer"],
+        headers: &["dayfly-after", "dayfly-context", "dayfly-fresh", "prefer"],
         ..GROUP
     },
     ApiRoute {

@@ -186,6 +186,11 @@ impl Outbox {
         self.batch.as_ref().is_some_and(|batch| batch.wire_bytes + wire_bytes > fill_bytes)
     }
 
+    /// Notes that the batch no longer carries `bytes`, because their entries have been removed.
+    pub fn shrink_batch(&mut self, bytes: usize) {
+        self.batch.iter_mut().for_each(|batch| batch.wire_bytes -= bytes);
+    }
+
     /// Adds a write to the current batch, and returns the id of the frame that will carry it.
     pub fn add(&mut self, written: PendingWrite) -> FrameId {
         let id = match &self.batch {

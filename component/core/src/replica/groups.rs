@@ -22,7 +22,7 @@ use crate::types::rights;
 use crate::values::cell::DataType;
 
 /// Once the results have this size, the remaining calls are not run.
-const RESULTS_MAX_BYTES: usize = 256 << 10;
+const RESULTS_MAX_BYTES: usize = 2 << 20;
 /// An estimate of what a write adds to a frame, apart from its path and body.
 const WRITE_OVERHEAD_BYTES: usize = 160;
 /// A key's name is in its value's entry, its TTL's entry, and the idempotency record.
@@ -95,7 +95,7 @@ impl Replica {
                 }
             }
         }
-        if let FrameSharing::Frame(frame) = std::mem::take(&mut self.node.writer.sharing) {
+        if let FrameSharing::Frame(frame, _) = std::mem::take(&mut self.node.writer.sharing) {
             after = Some(frame);
         }
         Ok((ApiResponse { token: has_written.then_some(shared.context), ..results.finish() }, after))

@@ -100,6 +100,10 @@ impl LeaseClaims {
         self.open.values().map(|claim| claim.began.plus_ms(TIMEOUT_MS)).min()
     }
 
+    pub fn is_open(&self, number: u64) -> bool {
+        self.open.contains_key(&number)
+    }
+
     /// Returns whether the request `number` has no leases yet, and waits for others to release
     /// theirs or for the broker.
     pub fn is_blocked(&self, number: u64) -> bool {

@@ -21,14 +21,7 @@ impl Replica {
         turn: &mut Turn<'_>,
     ) -> Result<(ApiResponse, Option<FrameId>), RequestError> {
         if let Some(freshness) = call.freshness {
-            let is_fresh = self.fresh_reads.admit(&mut self.node, (freshness, call.broker), call.claim, turn.now)?;
-            let result = self.handle_call(ApiCall { freshness: None, claim: None, ..call }, turn);
-            let mut response = result.map_or_else(|error| ApiResponse::error(&error), |(response, _)| response);
-            if response.is_backfilling && freshness == Freshness::Required {
-                return Err(RequestError::NotYet);
-            }
-            response.headers.push(("dayfly-fresh".into(), (is_fresh && !response.is_backfilling).to_string()));
-            return Ok((response, None));
+            return self.handle_fresh(ApiCall { freshness: None, ..call }, freshness, turn);
         }
         let mut claim = call.claim;
         self.claims.is_revocable = self.node.bucket.is_some() && !call.broker.is_optional();
@@ -41,6 +34,32 @@ impl Replica {
         self.node.counts.leases_rejected +=
             u64::from(matches!(result, Err(RequestError::NoRights | RequestError::Insufficient(_))));
         result
+    }
+
+    /// Serves a request once this replica has the writes that were acknowledged before it.
+    fn handle_fresh(
+        &mut self,
+        call: ApiCall,
+        freshness: Freshness,
+        turn: &mut Turn<'_>,
+    ) -> Result<(ApiResponse, Option<FrameId>), RequestError> {
+        // A group that waits for counter leases was admitted before. With `BestEffort`, that may
+        // have been in an outage.
+        let lease = call.claim.filter(|number| self.claims.is_open(*number));
+        let is_fresh = match lease {
+            Some(_) => freshness == Freshness::Required,
+            None => self.fresh_reads.admit(&mut self.node, (freshness, call.broker), call.claim, turn.now)?,
+        };
+        let (mut response, after) = match self.handle_call(ApiCall { claim: lease, ..call }, turn) {
+            Ok(served) => served,
+            Err(error @ RequestError::Pending(_)) => return Err(error),
+            Err(error) => (ApiResponse::error(&error), None),
+        };
+        if response.is_backfilling && freshness == Freshness::Required {
+            return Err(RequestError::NotYet);
+        }
+        response.headers.push(("dayfly-fresh".into(), (is_fresh && !response.is_backfilling).to_string()));
+        Ok((response, after))
     }
 
     /// Executes a request. A request may have to wait for a reservation before it can decrement a
