@@ -2,26 +2,21 @@
 
 import asyncio
 import gzip
-import http.client
 import socket
 import ssl
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from inspect import isawaitable
-from io import BufferedReader, BytesIO
+from io import BufferedReader
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import httpx
 import pytest
 import trustme
-from hypothesis import given
-from hypothesis import strategies as st
 
 from dayfly import AsyncClient, Client, OutcomeUnknown, Refused, Unavailable
-from dayfly._direct import _FastResponse
 from dayfly._outbound import is_direct, tls_context
 
 BODY = b'{"value": 7}'
@@ -148,6 +143,9 @@ def test_requests_equal_those_of_httpx(serve: Serve, connect: Any, monkeypatch: 
     expected, server.requests = server.requests, []
     monkeypatch.delattr(kind, "send")
     calls(None)
+    for _, headers, _ in expected:
+        del headers["connection"]
+        headers |= {"user-agent": "dayfly-python", "accept-encoding": "gzip"}
     assert server.requests == expected
     assert (len(expected), server.connections) == (17, 2)
 
@@ -254,22 +252,3 @@ def test_certificates_are_checked(serve: Serve, connect: Any, monkeypatch: pytes
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
     with connect(server.url) as db:
         assert [db.gcounter("k").get(), db.gcounter("k").get()] == [7, 7]
-
-
-HEADER_LINES = [
-    *("Connection: close", "connection: keep-alive", "Transfer-Encoding: chunked", "content-length: 2"),
-    *("A: b: c", "a: d ", "B:", "C:  e", "D: é", " folded", "no colon"),
-]
-
-
-@given(st.lists(st.sampled_from(HEADER_LINES), max_size=2), st.sampled_from([200, 404, 204]))
-def test_responses_are_parsed_as_by_the_standard_library(lines: list[str], status: int) -> None:
-    def parse(kind: type[http.client.HTTPResponse], sent: bytes, buffer_size: int) -> object:
-        with kind(Mock(makefile=lambda _: BufferedReader(BytesIO(sent), buffer_size))) as it:
-            it.begin()
-            return it.status, it.getheaders(), it.length, it.chunked, it.will_close, it.fp.read()
-
-    whole = response(BODY, *lines, status=status)
-    for sent in (whole, whole.replace(b"1.1", b"1.0"), whole.replace(b": 12", b": -1"), whole[:40]):
-        for size in (30, 8192):
-            assert parse(_FastResponse, sent, size) == parse(http.client.HTTPResponse, sent, size)

@@ -67,7 +67,7 @@ def is_limited(visitor: int = 1) -> bool:
 
 def deadlines(key: str) -> dict[str, int | None]:
     """Returns the deadline of each type of key that an entry has."""
-    [keys] = CacheRequests(get_client(), False, "fail").key_pages(f"django-cache/:1:{key}")
+    keys = CacheRequests(get_client(), False, "fail").keys(f"django-cache/:1:{key}")
     return {it["type"]: it.get("expires_at") for it in keys}
 
 
@@ -205,7 +205,7 @@ def test_small_entries_use_the_room_that_other_data_leaves(small_store: Client, 
 
 def test_pages_without_room_do_not_list_the_cache_each_time(small_store: Client) -> None:
     fill_with_other_data(small_store, 85)
-    with patch.object(CacheRequests, "key_pages", autospec=True, side_effect=CacheRequests.key_pages) as listings:
+    with patch.object(CacheRequests, "keys", autospec=True, side_effect=CacheRequests.keys) as listings:
         for _ in range(20):
             cache.set("page", bytes(15_000))
     assert listings.call_count < 10

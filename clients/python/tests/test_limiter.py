@@ -88,7 +88,8 @@ def test_a_sliding_hit_counts_for_a_window_rounded_up_to_a_tenth(db: Client, mon
         (199, 1, (False, 0, 1)),
         (200, 1, (True, 2, 0)),
     ]:
-        monkeypatch.setattr("dayfly._limiter._now_ms", lambda minute=minute: minute * 60_000)
+        for module in ("_limiter", "_limit_windows"):
+            monkeypatch.setattr(f"dayfly.{module}.now_ms", lambda minute=minute: minute * 60_000)
         hit = limiter.hit("a", cost=cost)
         assert (hit.allowed, hit.remaining, hit.retry_after / 60) == expected
 

@@ -47,7 +47,7 @@ def test_hits_statistics_and_resets(storage: DayflyStorage, strategy: str) -> No
 
 def test_the_previous_period_counts_in_proportion(storage: DayflyStorage, monkeypatch: pytest.MonkeyPatch) -> None:
     for now, allowed in ((3600, 4), (7200, 0), (9000, 2)):
-        monkeypatch.setattr("dayfly._limit_counters.time", Mock(time=Mock(return_value=now)))
+        monkeypatch.setattr("dayfly.limits.time", Mock(time=Mock(return_value=now)))
         assert sum(storage.acquire_sliding_window_entry("a", 4, 3600) for _ in range(5)) == allowed
 
 

@@ -50,20 +50,20 @@ class Faults:
 
 
 def random_write(rng, prefix):
-    """Commuting writes return nothing, because their values may include each other."""
+    """A retried write returns the key's current value, and increments commute, so writes return nothing."""
     key, number = f"{prefix}{rng.randrange(2)}", rng.randrange(5)
     return rng.choice(
         [
-            op.lwwregister(key).set(rng.random()),
-            op.lwwregister(key).set(f"{rng.random()}{'x' * 9000}"),
-            op.lwwregister(key).expire(expires_in=rng.choice([None, 3600])),
+            op.lwwregister(key).set(rng.random(), minimal=True),
+            op.lwwregister(key).set(f"{rng.random()}{'x' * 9000}", minimal=True),
+            op.lwwregister(key).expire(expires_in=rng.choice([None, 3600]), minimal=True),
             op.lwwregister(key).delete(),
             op.pncounter(key).increment(number, minimal=True),
             op.pncounter(key).decrement(number, minimal=True),
             op.pncounter(key).delete(),
             op.orset(key).add([number], minimal=True),
             op.orset(key).remove([number]),
-            op.ivar(key).set(number),
+            op.ivar(key).set(number, minimal=True),
             op.ivar(key).delete(),
         ]
     )

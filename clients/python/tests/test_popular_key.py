@@ -11,14 +11,14 @@ import pytest
 from link import Link
 from nodes import TEST_TIMEOUT, node_command, serve, variable
 
-from dayfly import AsyncClient, op
+from dayfly import AsyncClient, Client, op
 
 TIMEOUTS = {"timeout": TEST_TIMEOUT, "deadline": TEST_TIMEOUT}
 ROUNDS, VISITS_PER_ROUND = 8, 20
 
 
-async def settle():
-    for _ in range(20):
+async def settle(count=20):
+    for _ in range(count):
         await asyncio.sleep(0)
 
 
@@ -38,17 +38,18 @@ class Rounds(httpx.AsyncBaseTransport):
         for request, future in held:
             response = self._http.send(request)
             future.set_result(httpx.Response(response.status_code, headers=response.headers, content=response.content))
-        await settle()
+        # The calls of a queue's group return one by one.
+        await settle(500)
 
     async def aclose(self):
         self._http.close()
 
 
-async def traffic(network, visit):
+async def traffic(network, visit, visits_per_round=VISITS_PER_ROUND):
     """Makes each visit in its own iteration. Returns the results, and the most rounds one took."""
     began, tasks, longest, number = {}, [], 0, 0
     while number < ROUNDS or began:
-        for _ in range(VISITS_PER_ROUND if number < ROUNDS else 0):
+        for _ in range(visits_per_round if number < ROUNDS else 0):
             tasks.append(asyncio.ensure_future(visit(len(tasks))))
             began[tasks[-1]] = number
             await settle()
@@ -67,14 +68,57 @@ def in_rounds(url, check):
     asyncio.run(main())
 
 
-def test_alternating_reads_and_increments_take_two_round_trips(urls):
+@pytest.mark.parametrize(("fresh", "visits"), [(False, VISITS_PER_ROUND), (True, VISITS_PER_ROUND), (False, 300)])
+def test_alternating_reads_and_increments_take_two_round_trips(urls, fresh, visits):
     async def check(db, network, key):
         likes = db.gcounter(key)
-        results, longest = await traffic(network, lambda number: likes.increment() if number % 2 else likes.get())
+        results, longest = await traffic(
+            network, lambda n: likes.increment() if n % 2 else likes.get(fresh=fresh), visits
+        )
         assert longest == 2
         assert results == [math.ceil(number / 2) for number in range(len(results))]
 
     in_rounds(urls[0], check)
+
+
+def test_large_values_take_two_round_trips(urls):
+    async def check(db, network, key):
+        register, text = db.lwwregister(key), "{:20000}".format
+        results, longest = await traffic(network, lambda n: register.get() if n % 2 else register.set(text(n)))
+        assert longest == 2
+        assert results == [text(number - number % 2) for number in range(len(results))]
+
+    in_rounds(urls[0], check)
+
+
+@pytest.mark.parametrize("algorithm", ["fixed", "sliding"])
+@pytest.mark.parametrize(("limit", "most"), [(1000, 2), (30, 4)])
+def test_hits_and_peeks_take_two_round_trips_or_four_with_refunds(urls, algorithm, limit, most):
+    async def check(db, network, key):
+        limiter = db.limiter(key, limit=limit, window=3600, algorithm=algorithm)
+        results, longest = await traffic(network, lambda n: limiter.peek("a") if n % 2 else limiter.hit("a"))
+        assert longest <= most
+        assert [it.remaining for it in results] == [max(0, limit - 1 - n // 2) for n in range(len(results))]
+
+    in_rounds(urls[0], check)
+
+
+def test_writes_that_are_made_at_once_take_two_requests(urls):
+    requests, key = [], uuid.uuid4().hex
+
+    async def note(request):
+        requests.append(request)
+
+    async def main():
+        async with AsyncClient(
+            urls[0], http=lambda: httpx.AsyncClient(event_hooks={"request": [note]}), **TIMEOUTS
+        ) as db:
+            return await asyncio.gather(*(db.lwwregister(key).set(number) for number in range(100)))
+
+    assert (asyncio.run(main()), len(requests)) == (list(range(100)), 2)
+    with Client(urls[0], http=lambda: httpx.Client(event_hooks={"request": [requests.append]}), **TIMEOUTS) as db:
+        assert db.gather(op.lwwregister(key).set(number) for number in range(100)) == list(range(100))
+    assert len(requests) == 4
 
 
 def test_a_random_mix_takes_two_round_trips_and_keeps_its_order(urls):

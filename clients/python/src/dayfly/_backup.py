@@ -1,16 +1,16 @@
 """Imports the lines of an export. The replica checks them, in a dry run that precedes any write."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from ._cluster import Request
-from ._drivers import Plan
+from ._effects import Plan
 from ._errors import DayflyError
 from ._requester import Requester
 from ._values import to_json
 
-# Most batches of this many characters fit in one frame. The others are halved.
-_BATCH_LENGTH = 16_384
+# A batch of this many characters with plain values fits in one frame.
+_BATCH_LENGTH_MAX = 48 << 10
 
 
 @dataclass(frozen=True)
@@ -21,95 +21,62 @@ class ImportResult:
     expired: int
 
 
-@dataclass(frozen=True)
-class ImportOptions:
-    dry_run: bool
+@dataclass
+class Import:
+    requester: Requester
     replace: bool
     prefix: str
     partial: bool
-
-
-def import_lines(requester: Requester, source: Iterable[str], options: ImportOptions) -> Plan[ImportResult]:
-    if isinstance(source, str):
-        raise TypeError("import_ takes an iterable of lines, such as an open file, not one string")
-    lines = list(source)
-    if not all(isinstance(line, str) for line in lines):
-        raise TypeError("each line of an export must be a str; open the file in text mode")
-    check = _ImportPass(requester, options, dry_run=True)
-    result = yield from check.run(lines)
-    if options.dry_run:
-        return result
-    yield from _ImportPass(requester, options).run(check.first)
-    return (yield from _ImportPass(requester, options).run(lines))
-
-
-def to_flag(value: bool | None) -> str | None:
-    """Formats a boolean query parameter."""
-    return None if value is None else str(value).lower()
-
-
-@dataclass
-class _ImportPass:
-    """One reading of the lines."""
-
-    requester: Requester
-    options: ImportOptions
-    dry_run: bool = False
-    imported: int = 0
-    expired: int = 0
-    position: str = ""
-    sent_lines: int = 0
-    # What the lines of a dry run would add to the store so far.
-    earlier_bytes: int = 0
-    # The lines that a dry run has found, and that must be imported before all others.
+    # The lines that the dry run has found, and that must be imported before all others.
     first: list[str] = field(default_factory=list)
 
-    def run(self, lines: list[str]) -> Plan[ImportResult]:
-        for batch in _batches(lines):
-            yield from self._send(batch)
-        if self.dry_run:
-            # An empty batch marks the end of the file.
-            yield from self._send([])
-        return ImportResult(self.imported, self.expired)
+    def run(self, source: Iterable[str], dry_run: bool) -> Plan[ImportResult]:
+        if isinstance(source, str):
+            raise TypeError("import_ takes an iterable of lines, such as an open file, not one string")
+        lines = list(source)
+        if not all(isinstance(line, str) for line in lines):
+            raise TypeError("each line of an export must be a str; open the file in text mode")
+        result = yield from self._send_all(lines, dry_run=True)
+        if dry_run:
+            return result
+        yield from self._send_all(self.first, dry_run=False)
+        return (yield from self._send_all(lines, dry_run=False))
 
-    def _request(self, batch: list[str]) -> Request:
-        query = {
-            "dry_run": to_flag(self.dry_run),
-            "whole": to_flag(self.dry_run and not self.options.partial),
-            "replace": to_flag(self.options.replace),
-            "prefix": self.options.prefix,
-            "after": self.position,
-            "earlier_bytes": str(self.earlier_bytes),
-        }
-        return Request("POST", "/v1/import", query, body=to_json(batch))
+    def _send_all(self, lines: list[str], dry_run: bool) -> Plan[ImportResult]:
+        """The batches depend only on the lines and the frame size, so replicas recognize a repeated import."""
+        flags = {"dry_run": dry_run, "whole": dry_run and not self.partial, "replace": self.replace}
+        totals = dict.fromkeys(("imported", "expired", "bytes"), 0)
+        start, length, after = 0, _BATCH_LENGTH_MAX, ""
+        # In a dry run, an empty batch marks the end of the file.
+        while start < len(lines) + dry_run:
+            batch = _batch(lines, start, length)
+            query: dict[str, str | int] = {
+                **flags,
+                "prefix": self.prefix,
+                "after": after,
+                "earlier_bytes": totals["bytes"],
+            }
+            request = Request("POST", "/v1/import", query, body=to_json(batch))
+            sending = self.requester.send(request) if dry_run else self.requester.write(request, {})
+            try:
+                body = (yield from sending).body
+            except DayflyError as error:
+                if error.status == 413 and len(batch) > 1:
+                    length //= 2
+                    continue
+                if error.code == "body_too_large":
+                    raise ValueError(f"line {start + 1} is too long for an export") from error
+                raise
+            totals = {name: total + body.get(name, 0) for name, total in totals.items()}
+            start, after = start + max(len(batch), 1), body["next"]
+            length = min(length + length // 16 + 1, _BATCH_LENGTH_MAX)
+            self.first += body.get("first", [])
+        return ImportResult(totals["imported"], totals["expired"])
 
-    def _send(self, batch: list[str]) -> Plan[None]:
-        request = self._request(batch)
-        try:
-            response = yield from (self.requester.send(request) if self.dry_run else self.requester.write(request, {}))
-        except DayflyError as error:
-            if error.status == 413 and len(batch) > 1:
-                half = (len(batch) + 1) // 2
-                yield from self._send(batch[:half])
-                return (yield from self._send(batch[half:]))
-            if error.code == "body_too_large":
-                raise ValueError(f"line {self.sent_lines + 1} is too long for an export") from error
-            raise
-        self.imported += response.body["imported"]
-        self.expired += response.body["expired"]
-        self.position = response.body["next"]
-        self.sent_lines += len(batch)
-        self.earlier_bytes += response.body.get("bytes", 0)
-        self.first += response.body.get("first", [])
 
-
-def _batches(lines: list[str]) -> Iterator[list[str]]:
-    """The batches depend only on the lines, which lets replicas recognize a repeated import."""
-    start = length = 0
-    for index, line in enumerate(lines):
-        if length > 0 and length + len(line) > _BATCH_LENGTH:
-            yield lines[start:index]
-            start, length = index, 0
-        length += len(line) + 1
-    if length > 0:
-        yield lines[start:]
+def _batch(lines: list[str], start: int, length: int) -> list[str]:
+    """Returns the lines from `start` that fit in `length`, or one longer line."""
+    end = start
+    while end < len(lines) and (length := length - len(lines[end]) - 1) >= 0:
+        end += 1
+    return lines[start : max(end, start + 1)]

@@ -18,10 +18,10 @@ from typing import Any
 from ._cache_requests import CacheOutage, CacheRequests, Change, deletion, in_batches
 from ._client import Client, check_integration
 from ._cluster import Request
-from ._errors import Refused
+from ._errors import ignoring
 from ._eviction import DJANGO_PREFIX, SMALL_BYTES_MAX, Eviction
 from ._handles import segment
-from ._limiter import limit_key
+from ._limit_windows import limit_key
 from ._values import Fresh, to_json
 
 _TYPES = ("lwwregister", "pncounter", "ivar")
@@ -127,11 +127,8 @@ class CacheEntries:
         self.has_warned_of_size = False
 
     def read(self, keys: Sequence[str]) -> dict[str, Entry]:
-        try:
+        with ignoring("answer_too_large"):
             return self._read(keys, _NAMES_PER_READ)
-        except Refused as error:
-            if error.code != "answer_too_large":
-                raise
         return self._read(keys, _LARGE_VALUES_PER_READ)
 
     def _read(self, keys: Sequence[str], per_request: int) -> dict[str, Entry]:
@@ -146,13 +143,10 @@ class CacheEntries:
         return found
 
     def add(self, key: str, stored: int | str, seconds: float | None) -> bool:
-        try:
+        with ignoring("already_set"):
             self._eviction.write(_creation(self._name(key), stored, seconds), is_small=is_small(stored))
-        except Refused as error:
-            if error.code != "already_set":
-                raise
-            return False
-        return True
+            return True
+        return False
 
     def set(self, entries: dict[str, int | str], seconds: float | None) -> None:
         def replacement(name: str, stored: int | str) -> list[Change]:
@@ -178,8 +172,7 @@ class CacheEntries:
         self._delete(map(self._name, keys))
 
     def clear(self) -> None:
-        for page in self._requests.key_pages(self._prefix):
-            self._delete({item["key"] for item in page})
+        self._delete({item["key"] for item in self._requests.keys(self._prefix)})
 
     def _name(self, key: str) -> str:
         return limit_key(self._prefix, key)
@@ -201,12 +194,9 @@ class CacheEntries:
                 break
             # This may overwrite a concurrent `touch`, which the next read detects.
             change = {"type": "pncounter", "key": name, "expire": True, "expires_at": register.get("expires_at")}
-            try:
+            # The replica rejects a deadline that has passed since the read.
+            with ignoring("bad_value"):
                 self._requests.write("/v1/batch", [change])
-            except Refused as error:
-                # The replica rejects a deadline that has passed since the read.
-                if error.code != "bad_value":
-                    raise
         return True
 
     def _delete(self, names: Iterable[str]) -> None:

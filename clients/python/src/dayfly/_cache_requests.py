@@ -34,15 +34,10 @@ class CacheRequests:
         for batch in in_batches(groups):
             self.write("/v1/batch", batch)
 
-    def key_pages(self, prefix: str) -> Iterator[list[dict[str, Any]]]:
+    def keys(self, prefix: str) -> list[dict[str, Any]]:
         """Lists the keys with their details."""
-        after = None
-        while True:
-            query = {"prefix": prefix, "after": after, "limit": 1000, "details": "true"}
-            page = self.read(Request("GET", "/v1/keys", query)).body
-            yield page["keys"]
-            if not (after := page.get("next")):
-                return
+        request = Request("GET", "/v1/keys", {"prefix": prefix, "limit": 1000, "details": "true"}, is_urgent=True)
+        return self._mode.run(self._requester.collect(request, "keys"))
 
 
 def deletion(type: str, name: str) -> Change:

@@ -37,6 +37,8 @@ class Claims:
     keys: Mapping[KeyName, Access]
     # Further keys that the call reads.
     range: KeyRange | None = None
+    # Whether it decrements a bounded counter.
+    takes_lease: bool = False
 
 
 def reading(names: Iterable[KeyName]) -> Claims:
@@ -49,10 +51,12 @@ def listing(prefix: str, type: str | None = None) -> Claims:
 
 def writing(operations: Iterable[Operation[Any]]) -> Claims:
     keys: dict[KeyName, Access] = {}
+    takes_lease = False
     for operation in operations:
         name, access = KeyName(operation.type, operation.key), _access(operation.type, operation.body)
         keys[name] = access if keys.get(name, access) == access else EXCLUSIVE
-    return Claims(keys)
+        takes_lease |= operation.type == "bcounter" and "decrement" in operation.body
+    return Claims(keys, takes_lease=takes_lease)
 
 
 def _access(type: str, body: Mapping[str, Any]) -> Access:

@@ -10,17 +10,19 @@ from typing import TYPE_CHECKING, Any
 
 import httpx
 
-from ._backup import ImportOptions, ImportResult, import_lines, to_flag
+from ._backup import Import, ImportResult
 from ._claims import KeyName, listing, reading, writing
 from ._cluster import Cluster, Request, Settings
 from ._collections import KeyInfo, Order, Standing, to_key_info, to_standing
 from ._definitions import Trigger, View
-from ._drivers import Asyncio, Blocking, Emit, Gather, GatheredCall, Plan, StreamPlan, T
+from ._drivers import Asyncio, Blocking
+from ._effects import Emit, Gather, GatheredCall, Plan, StreamPlan, T
 from ._handles import Handle, Handles, segment
 from ._limiter import Algorithm, Limiter
 from ._loss import LossDetector
 from ._methods import M, call, stream
 from ._pages import read_pages
+from ._pools import Pools
 from ._requester import Requester, Watched
 from ._session import Session
 from ._values import (
@@ -179,7 +181,7 @@ class _Database(Handles[M]):
         fresh: Fresh | None = None,
     ) -> Plan[list[Item]]:
         """Returns the `count` keys with the largest numeric values, or the smallest with "asc"."""
-        return to_page((yield from self._reader(fresh).send(_listing(prefix, type, top=count, order=order))).body).items
+        return to_page((yield from self._fetch(fresh, _listing(prefix, type, top=count, order=order)))).items
 
     @call
     def rank(
@@ -192,7 +194,7 @@ class _Database(Handles[M]):
         fresh: Fresh | None = None,
     ) -> Plan[Standing | None]:
         """Returns the key's position in the order of `top`, or None if it is not a number."""
-        return to_standing((yield from self._reader(fresh).send(_listing(prefix, type, rank=key, order=order))).body)
+        return to_standing((yield from self._fetch(fresh, _listing(prefix, type, rank=key, order=order))))
 
     @stream
     def watch_top(
@@ -211,7 +213,7 @@ class _Database(Handles[M]):
     @call
     def count(self, prefix: str = "", *, type: str | None = None, fresh: Fresh | None = None) -> Plan[int]:
         """Returns the number of keys with this prefix."""
-        return int((yield from self._reader(fresh).send(_listing(prefix, type, count="true"))).body["count"])
+        return int((yield from self._fetch(fresh, _listing(prefix, type, count="true")))["count"])
 
     @stream
     def watch_prefix(self, prefix: str, *, type: str | None = None, limit: int = 1000) -> Watched[Page]:
@@ -237,7 +239,7 @@ class _Database(Handles[M]):
 
         Views and triggers (`definitions`) are included by default only if there is no prefix.
         """
-        request = Request("GET", "/v1/export", {"prefix": prefix, "definitions": to_flag(definitions)})
+        request = Request("GET", "/v1/export", {"prefix": prefix, "definitions": definitions})
         return self._pages(False, request, "lines", str)
 
     @call
@@ -254,7 +256,7 @@ class _Database(Handles[M]):
 
         The options are those of `dayfly import`. After an error, the call is safe to repeat.
         """
-        return import_lines(self._requester, lines, ImportOptions(dry_run, replace, prefix, partial))
+        return Import(self._requester, replace, prefix, partial).run(lines, dry_run)
 
     @call
     def save(self) -> Plan[list[str]]:
@@ -279,7 +281,7 @@ class _Database(Handles[M]):
 
     def _list(self, fresh: Fresh | None, request: Request) -> Plan[dict[str, Any]]:
         """Returns one page of a listing, separately fetching values that are too large for it."""
-        body = (yield from self._reader(fresh).send(request)).body
+        body = yield from self._fetch(fresh, request)
         for item in body.get("values", []):
             if item.get("too_large"):
                 path = f"/v1/data/{item['type']}/{segment(item['key'])}"
@@ -313,8 +315,7 @@ class Client(_Database[Blocking]):
         http: httpx.Client | Callable[[], httpx.Client] | None = None,
         **settings: Unpack[Settings],
     ) -> None:
-        cluster = Cluster.configured(urls, settings)
-        super().__init__(Blocking(http, cluster.urls), cluster)
+        super().__init__(Blocking(Pools(http, httpx.Client)), Cluster.configured(urls, settings))
 
     def close(self) -> None:
         """Closes the connections of this process, unless `http` was the caller's client."""
@@ -341,8 +342,7 @@ class AsyncClient(_Database[Asyncio]):
         http: httpx.AsyncClient | Callable[[], httpx.AsyncClient] | None = None,
         **settings: Unpack[Settings],
     ) -> None:
-        cluster = Cluster.configured(urls, settings)
-        super().__init__(Asyncio(http, cluster.urls), cluster)
+        super().__init__(Asyncio(Pools(http, httpx.AsyncClient)), Cluster.configured(urls, settings))
 
     async def aclose(self) -> None:
         """Closes the connections of this event loop, unless `http` was the caller's client.

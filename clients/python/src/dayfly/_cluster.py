@@ -13,12 +13,10 @@ import httpx
 
 from . import _groups as groups
 from ._claims import Claims
-from ._direct import DefaultClient, DirectRequest
-from ._direct_async import DefaultAsyncClient
-from ._drivers import Acquire, Connect, Open, Plan, Receive, Resolve, Response
-from ._full_windows import FullWindows
-from ._groups import GroupedCall
-from ._held_hits import HeldHits
+from ._connections import CONNECTION_ERRORS, Connection, HttpRequest
+from ._effects import Acquire, Plan, Resolve
+from ._exchange import Exchange
+from ._groups import FRESH, GroupedCall
 from ._keys import KEY, KeySource
 from ._names import query_form
 from ._outage import OutageDetector
@@ -28,13 +26,9 @@ from ._values import Fresh, check_fresh
 EVENTS = "text/event-stream"
 Token = str | Callable[[], str | Awaitable[str]] | None
 _NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
-# asyncio raises RuntimeError if the caller's httpx client has a connection of another event loop.
-CONNECTION_ERRORS = (httpx.RequestError, OSError, RuntimeError)
-_DEFAULT_CLIENTS = (DefaultClient, DefaultAsyncClient)
 _HEALTH_CHECK_SECONDS = 0.4
-# A request that took longer to get its httpx client has waited for a connection.
+# A request that took longer to get its permit has waited for a connection.
 _QUEUED_SECONDS = 0.005
-FRESH = "dayfly-fresh"
 # How long the calls to a server that lacks the route for groups go alone.
 _UNGROUPED_SECONDS = 60
 _HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
@@ -88,6 +82,8 @@ class Request:
     # The keys on which its call keeps its order. None for a call's later requests, and for calls that
     # wait by design.
     claims: Claims | None = None
+    # Whether its call takes effect only with a later request, which no other call may overtake.
+    is_preliminary: bool = False
     # Whether earlier calls are unfinished, so that it can be sent only in their group.
     is_following: bool = False
     # Without a window, the request may wait for a connection as long as for its response.
@@ -110,6 +106,8 @@ class Success:
     # Empty for a stream, a deletion, and a key that does not exist.
     body: dict[str, Any]
     size: int = 0
+    # The open request of a stream.
+    stream: Exchange | None = None
 
 
 @dataclass
@@ -122,21 +120,21 @@ class Failure:
     in_doubt: bool = False
     # No connection could be opened, and not because of a timeout.
     is_down: bool = False
-    # The name of the replica that responded, and whether it has finished bootstrapping.
-    replica: str | None = None
-    is_complete: bool = True
     is_timeout: bool = False
-    # The seconds that a function's invocation has left for retries, if the replica reports them.
-    time_left: float | None = None
+    # Those of the response, if there was one.
+    headers: Mapping[str, str] = field(default_factory=dict)
     # The request only waited for a connection, which shows nothing about the replica.
     was_queued: bool = False
-    # The server says that another attempt cannot help.
-    is_final: bool = False
+
+    @property
+    def is_lacking(self) -> bool:
+        """Whether a replica that has finished bootstrapping lacks the session's writes."""
+        return self.code == "not_yet" and self.headers.get("dayfly-complete") != "false"
 
     @property
     def is_silence(self) -> bool:
         """Whether the attempt got no response, or only a proxy's error."""
-        return self.code is None and self.replica is None and (self.status or 500) >= 500
+        return self.code is None and "dayfly-replica" not in self.headers and (self.status or 500) >= 500
 
 
 @dataclass
@@ -153,27 +151,26 @@ class Cluster:
     fresh: Fresh = False
     grouping: bool = True
     # By default, this leaves time to serve a page within two seconds.
-    urgent_deadline: float = field(default=1.8, init=False)
+    urgent_deadline = 1.8
     # Whether an urgent request may then keep waiting at a responsive replica for a slow broker.
-    awaits_slow_broker: bool = field(default=True, init=False)
+    awaits_slow_broker = True
     # The index of the URL that new calls try first.
-    preferred: int = field(default=0, init=False)
-    # Until when the URL at an index gets no groups at a path, because it lacks the route.
-    ungrouped_until: dict[tuple[int, str], float] = field(default_factory=dict, init=False, repr=False)
-    keys: KeySource = field(default_factory=KeySource, init=False, repr=False)
-    held_hits: HeldHits = field(default_factory=HeldHits, init=False, repr=False)
-    full_windows: FullWindows = field(default_factory=FullWindows, init=False, repr=False)
-    # The window of each limiter in milliseconds, by its name and algorithm.
-    limiter_windows: dict[tuple[str, str], int] = field(default_factory=dict, init=False, repr=False)
-    outages: OutageDetector = field(init=False, repr=False)
-    # Callbacks for the writes that may concern a prefix, even failed ones, each with its prefix.
-    write_observers: dict[Callable[[], None], str] = field(default_factory=dict, init=False, repr=False)
+    preferred = 0
 
     def __post_init__(self) -> None:
         self.urls = [_base_url(url) for url in ([self.urls] if isinstance(self.urls, str) else self.urls)]
         if not self.urls:
             raise ValueError("at least one URL is required")
-        self.outages = OutageDetector(len(self.urls))
+        self.outages, self.keys = OutageDetector(len(self.urls)), KeySource()
+        # Until when the URL at an index gets no groups at a path, because it lacks the route.
+        self.ungrouped_until: dict[tuple[int, str], float] = {}
+        # By the path of a limiter's key, its held hits, and until when it is known to be full.
+        self.held_hits: dict[str, Any] = {}
+        self.full_until: dict[str, float] = {}
+        # The window of each limiter in milliseconds, by its name and algorithm.
+        self.limiter_windows: dict[tuple[str, str], int] = {}
+        # Callbacks for the writes that may concern a prefix, even failed ones, each with its prefix.
+        self.write_observers: dict[Callable[[], None], str] = {}
         for name in ("timeout", "deadline", "silence"):
             check_seconds(name, getattr(self, name))
         check_fresh(self.fresh)
@@ -203,12 +200,18 @@ class Cluster:
         The body of a stream is left unread.
         """
         began = time.monotonic()
-        headers = yield from self._headers(request.headers | headers)
-        outcome = yield from self._send_grouped(index, request, headers, limit)
+        own = {name: value for name, value in request.headers.items() if name in groups.CALL_HEADERS}
+        shared = yield from self._headers(
+            {name: it for name, it in request.headers.items() if name not in own} | headers
+        )
+        _check_headers(own | shared)
+        outcome = yield from self._send_grouped(index, request, own, shared, limit)
         if outcome is None and request.is_following:
             return Failure("earlier calls on the same key had not finished", was_queued=True)
         if outcome is None:
-            target = query_form(request.path) or request.path
+            target, headers = query_form(request.path) or request.path, own | shared
+            if "prefer" in own and "prefer" in shared:
+                headers["prefer"] = f"{own['prefer']}, {shared['prefer']}"
             outcome = yield from self._send(request.base or self.urls[index], target, request, headers, limit)
         if request.base or (isinstance(outcome, Failure) and outcome.was_queued):
             return outcome
@@ -219,7 +222,7 @@ class Cluster:
         return outcome
 
     def _send_grouped(
-        self, index: int, request: Request, headers: dict[str, str], limit: float
+        self, index: int, request: Request, own: dict[str, str], shared: dict[str, str], limit: float
     ) -> Plan[Success | Failure | None]:
         """Offers a request for a group. Returns None if it must be sent alone."""
         # Retries go alone, so that whatever has failed a group cannot fail them too.
@@ -227,13 +230,12 @@ class Cluster:
         target = _target(request.path, request)
         path = groups.group_path(request.is_following or not request.is_write, request.is_following or request.is_write)
         is_supported = time.monotonic() >= self.ungrouped_until.get((index, path), -math.inf)
-        if session is None or not is_supported or not groups.is_groupable(target, request.body):
+        if session is None or not is_supported or not groups.is_groupable(target):
             return None
-        own, shared = groups.split_headers(headers)
         route = (index, id(session), request.is_urgent, groups.fixed_headers(shared))
         # In an outage, a replica rejects only writes with a key, and others would overtake them. Only
         # decrements of bounded counters may have to wait for a counter lease.
-        options = (shared.get("prefer"), KEY in own, request.path.startswith("/v1/data/bcounter/"))
+        options = (shared.get("prefer"), shared.get(FRESH), KEY in own, request.claims and request.claims.takes_lease)
         text, send = groups.encode(request.method, target, own, request.body), partial(self._send_group, index, request)
         was_in_doubt, request.in_doubt = request.in_doubt, request.is_write
         outcome: Success | Failure | None
@@ -284,87 +286,68 @@ class Cluster:
         began, was_preferred = time.monotonic(), base == self.urls[self.preferred]
         lane = _lane(base, request, headers)
         seconds = limit if request.window is None else request.window.send_by - began
-        try:
-            http: httpx.Client | httpx.AsyncClient = yield Connect(lane, seconds)
-        except TimeoutError:
+        exchange: Exchange = yield Acquire()
+        if lane and not (yield from exchange.reserve(lane, seconds)):
             return Failure("all connections were in use", was_queued=True)
         if lane and (now := time.monotonic()) - began > _QUEUED_SECONDS:
             # Behind a frozen replica's requests, each would time out in its turn.
             if was_preferred and base != self.urls[self.preferred]:
+                exchange.close()
                 return Failure("the client failed over while all connections were in use", was_queued=True)
             if request.window:
                 limit = max(min(limit, request.window.end - now), 0.001)
-        prepared = self._prepare(http, base, _target(target, request), request, headers, limit)
-        end = time.monotonic() + max(limit, self.deadline)
+        if request.body is not None:
+            headers = headers | {"content-type": "application/json"}
+        body = None if request.body is None else request.body.encode()
+        prepared = HttpRequest(request.method, _target(target, request), headers, body, limit, min(limit, self.timeout))
         # Mark the write as in doubt before sending, in case an unexpected exception is raised.
         was_in_doubt, request.in_doubt = request.in_doubt, request.is_write
-        outcome = yield from self._exchange(request, Open(http, prepared), end)
+        outcome = yield from self._exchange(request, exchange, base, prepared)
         if isinstance(outcome, Failure) and not outcome.in_doubt:
             request.in_doubt = was_in_doubt
         return outcome
 
-    def _prepare(
-        self,
-        http: httpx.Client | httpx.AsyncClient,
-        base: str,
-        target: str,
-        request: Request,
-        headers: dict[str, str],
-        limit: float,
-    ) -> httpx.Request | DirectRequest:
-        if request.body is not None:
-            headers = headers | {"content-type": "application/json"}
-        body, connect = None if request.body is None else request.body.encode(), min(limit, self.timeout)
-        # `_feeds.py` needs httpx to interrupt a stream from another thread.
-        if isinstance(http, _DEFAULT_CLIENTS) and not request.is_stream and (origin := http.origins.get(base)):
-            return DirectRequest(origin, request.method, target, headers, body, limit, connect)
-        path, _, text = target.partition("?")
-        timeout = httpx.Timeout(limit, connect=connect)
-        prepared = http.build_request(request.method, base + path, content=body, headers=headers, timeout=timeout)
-        if text:
-            # Keep the name's encoding, because an idempotency key needs one spelling in both forms.
-            prepared.url = prepared.url.copy_with(query=b"&".join(filter(None, [text.encode(), prepared.url.query])))
-        return prepared
-
-    def _exchange(self, request: Request, send: Open, end: float) -> Plan[Success | Failure]:
+    def _exchange(self, request: Request, exchange: Exchange, base: str, sent: HttpRequest) -> Plan[Success | Failure]:
+        end = time.monotonic() + max(sent.timeout, self.deadline)
         try:
-            response: Response = yield send
-            if request.is_stream and response.is_success and EVENTS in response.headers.get("content-type", ""):
-                return Success(response.headers, {})
+            response = yield from exchange.open(base, sent)
+            if request.is_stream and response.status == 200 and EVENTS in response.headers.get("content-type", ""):
+                return Success(response.headers, {}, stream=exchange)
             content = bytearray()
-            while (chunk := (yield Receive())) is not None:
+            while (chunk := (yield from exchange.read())) is not None:
                 content += chunk
-                # httpx resets its timeout for each chunk, so enforce an overall limit here.
+                # The timeout applies to each chunk, so enforce an overall limit here.
                 if time.monotonic() > end:
-                    return Failure("timed out while reading the response body", in_doubt=True)
+                    raise httpx.ReadError("timed out while reading the response body")
         except CONNECTION_ERRORS as error:
-            is_down = isinstance(error, httpx.ConnectError)
-            in_doubt, is_timeout = not isinstance(error, _NOT_SENT), isinstance(error, httpx.ReadTimeout)
+            in_doubt, is_down = not isinstance(error, _NOT_SENT), isinstance(error, httpx.ConnectError)
+            exchange.close(is_broken=in_doubt)
+            is_timeout = isinstance(error, httpx.ReadTimeout | TimeoutError)
             return Failure(repr(error), in_doubt=in_doubt, is_down=is_down, is_timeout=is_timeout)
         outcome = _classify(request, response, bytes(content))
         if isinstance(outcome, Failure):
-            outcome.replica = response.headers.get("dayfly-replica")
-            outcome.is_complete = response.headers.get("dayfly-complete") != "false"
-            outcome.is_final = "dayfly-final" in response.headers
-            if (left_ms := response.headers.get("dayfly-time-left-ms", "")).isdecimal():
-                outcome.time_left = int(left_ms) / 1000
+            outcome.headers = response.headers
+        # This comes last, because another thread may then use the connection.
+        exchange.close()
         return outcome
 
     def _headers(self, own: dict[str, str]) -> Plan[dict[str, str]]:
-        http: httpx.Client | httpx.AsyncClient = yield Acquire()
+        http = (yield Acquire()).pool.http
         headers = {name.lower(): value for name, value in self.headers.items()} | own
         if self.token is not None:
             token = (yield Resolve(self.token)) if callable(self.token) else self.token
             if not isinstance(token, str):
                 raise TypeError("a token must be a str; an async callback needs AsyncClient")
-            is_taken = http.auth or "authorization" in headers or "authorization" in http.headers
+            is_taken = "authorization" in headers or (http and (http.auth or "authorization" in http.headers))
             headers["dayfly-authorization" if is_taken else "authorization"] = f"Bearer {token.strip()}"
-        for name, value in headers.items():
-            # httpx would report an invalid header as a connection error and include its value,
-            # which may be a secret.
-            if not (_HEADER_NAME.fullmatch(name) and _HEADER_VALUE.fullmatch(value)):
-                raise ValueError(f"the header {name!r} must be non-empty printable ASCII without surrounding spaces")
         return headers
+
+
+def _check_headers(headers: dict[str, str]) -> None:
+    """An invalid header would be reported as a connection error with its value, which may be a secret."""
+    for name, value in headers.items():
+        if not (_HEADER_NAME.fullmatch(name) and _HEADER_VALUE.fullmatch(value)):
+            raise ValueError(f"the header {name!r} must be non-empty printable ASCII without surrounding spaces")
 
 
 def _lane(base: str, request: Request, headers: dict[str, str]) -> Lane | None:
@@ -398,8 +381,8 @@ def _outcome_in_group(
     return Failure(f"{status} {error['code']}: {error['message']}", status, error["code"], is_transient=False)
 
 
-def _classify(request: Request, response: Response, content: bytes) -> Success | Failure:
-    status, headers = response.status_code, response.headers
+def _classify(request: Request, response: Connection, content: bytes) -> Success | Failure:
+    status, headers = response.status, response.headers
     is_unmodified = status == 304 and "if-none-match" in request.headers
     body = {} if status == 204 or is_unmodified else parse_object(content)
     code: str | None
@@ -413,7 +396,7 @@ def _classify(request: Request, response: Response, content: bytes) -> Success |
     is_dayfly |= request.path.startswith("/v1/group/") and "results" in (body or {})
     # The host responds to a save, because it covers all of its replicas.
     is_dayfly |= request.path == "/v1/save" and "saved" in (body or {})
-    is_success = (response.is_success or is_unmodified) and is_dayfly and not request.is_stream
+    is_success = (200 <= status < 300 or is_unmodified) and is_dayfly and not request.is_stream
     if body is not None and (is_success or code == "no_such_key"):
         if headers.get("dayfly-complete") == "false" and not request.is_write and request.path != "/v1/status":
             return Failure("the replica is still bootstrapping or backfilling the view")

@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from ._cluster import Request, check_seconds
-from ._drivers import Plan
+from ._cluster import Request
+from ._effects import Plan
 from ._handles import Handle, segment
 from ._methods import Bound, M, call, stream
 from ._requester import Watched
@@ -48,7 +48,7 @@ class View(_Defined[M]):
     @call
     def get(self, *, fresh: Fresh | None = None) -> Plan[Any]:
         """Returns the view's current value."""
-        return (yield from self._reader(fresh).send(Request("GET", self._path))).body["value"]
+        return (yield from self._fetch(fresh, Request("GET", self._path)))["value"]
 
     @call
     def until(self, bound: float | str | list[Any], *, timeout: float | None = None) -> Plan[Any]:
@@ -56,8 +56,6 @@ class View(_Defined[M]):
 
         Raises `NotReached` on timeout.
         """
-        timeout = self._requester.cluster.deadline if timeout is None else timeout
-        check_seconds("timeout", timeout)
         return (yield from self._requester.until(self._path, bound, timeout)).body["value"]
 
     @stream

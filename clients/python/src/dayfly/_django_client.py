@@ -28,4 +28,4 @@ def _reconfigure(setting: str, **_: object) -> None:
     """Makes `override_settings` work in an application's tests."""
     while setting.startswith("DAYFLY_") and _CLIENTS:
         # The application may still use the old client, so only its connections are closed.
-        _CLIENTS.popitem()[1]._mode.disconnect()
+        _CLIENTS.popitem()[1]._mode.pools.close(None)

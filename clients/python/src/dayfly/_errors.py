@@ -1,5 +1,8 @@
 """Exception types. Each one indicates whether a write may have been applied."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 
 class DayflyError(Exception):
     """Base class for failed calls.
@@ -43,3 +46,13 @@ class OutcomeUnknown(DayflyError):
     """
 
     idempotency_key: str | None = None
+
+
+@contextmanager
+def ignoring(code: str) -> Iterator[None]:
+    """Leaves the block, and goes on, if a call fails with this code."""
+    try:
+        yield
+    except DayflyError as error:
+        if error.code != code:
+            raise

@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 from ._cache_requests import CacheRequests, Change, deletion
 from ._client import Client
 from ._cluster import Request
-from ._errors import DayflyError, Refused
+from ._errors import DayflyError, Refused, ignoring
 
 T = TypeVar("T")
 
@@ -117,13 +117,9 @@ class Eviction:
     def _measure(self, candidates: list[_Candidate]) -> float:
         """Updates the percentage for small entries, and returns the bytes above that for large ones."""
         cached = sum(it.bytes for it in candidates)
-        try:
+        other_percent, excess = 100.0 if cached < _UNMEASURED_BYTES else 0.0, 0.0
+        with ignoring("forbidden"):
             usage = self._requests.read(Request("GET", "/v1/status")).body["usage"]
-        except Refused as error:
-            if error.code != "forbidden":
-                raise
-            other_percent, excess = 100.0 if cached < _UNMEASURED_BYTES else 0.0, 0.0
-        else:
             used = usage["data"] + usage["writers"] + usage["sequenced_keys"]
             other_percent = 100 * max(used - cached, 0) / usage["limit"]
             excess = max(used - usage["limit"] * self._percent / 100, 0)
@@ -149,34 +145,27 @@ def _evict_from_all(client: Client, fraction: float) -> bool:
     """Evicts from the client's caches and those with a default prefix. Returns whether it freed anything."""
     requests, candidates = CacheRequests(client, False, "accept"), list[_Candidate]()
     for prefix in {DJANGO_PREFIX, _KEYV_PREFIX, *_prefixes_by_client.get(client, ())}:
-        try:
+        with ignoring("forbidden"):
             candidates += _list_candidates(requests, prefix)
-        except Refused as error:
-            if error.code != "forbidden":
-                raise
     victims = _select(candidates, (), 0, includes_small=True, fraction=fraction)
-    try:
+    with ignoring("forbidden"):
         _delete(requests, victims)
-    except Refused as error:
-        if error.code != "forbidden":
-            raise
-        return False
-    return bool(victims)
+        return bool(victims)
+    return False
 
 
 def _list_candidates(requests: CacheRequests, prefix: str) -> list[_Candidate]:
     found: dict[str, _Candidate] = {}
-    for page in requests.key_pages(prefix):
-        for key in page:
-            # Keyv is also used for permanent data.
-            if prefix == _KEYV_PREFIX and "expires_at" not in key:
-                continue
-            entry = found.setdefault(key["key"], _Candidate(key["key"]))
-            entry.types.append(key["type"])
-            entry.bytes += key["bytes"]
-            if key["type"] == "lwwregister":
-                entry.expires_at = key.get("expires_at", math.inf)
-                entry.is_counter = isinstance(key.get("value"), int)
+    for key in requests.keys(prefix):
+        # Keyv is also used for permanent data.
+        if prefix == _KEYV_PREFIX and "expires_at" not in key:
+            continue
+        entry = found.setdefault(key["key"], _Candidate(key["key"]))
+        entry.types.append(key["type"])
+        entry.bytes += key["bytes"]
+        if key["type"] == "lwwregister":
+            entry.expires_at = key.get("expires_at", math.inf)
+            entry.is_counter = isinstance(key.get("value"), int)
     return list(found.values())
 
 

@@ -1,83 +1,78 @@
-"""What a plan holds during one request: a permit, an httpx client and the open response."""
+"""What a plan holds during one request: a permit and a connection."""
 
 import os
-import threading
+import socket
 from contextlib import suppress
 from typing import Any
 
-import httpx
-
-from ._connections import Generation, Pool
-from ._permits import AsyncPermits
-from ._pools import abandon
+from ._connections import Connection, HttpRequest
+from ._effects import Plan, completed
+from ._permits import Lane
+from ._pools import IDLE_CONNECTIONS_MAX, INHERITED, Pool
 
 
 class Exchange:
     """A child process that inherits an exchange neither reads nor closes it."""
 
-    def __init__(self) -> None:
-        self._permits: threading.Semaphore | AsyncPermits | None = None
-        self._lease: tuple[Pool[Any], Generation[Any]] | None = None
-        self._response: Any = None
-        self._chunks: Any = None
-        self._pid = 0
+    def __init__(self, pool: Pool, closing: list[object]) -> None:
+        """The results of closing connections are added to `closing`, for asyncio to await them."""
+        self.pool, self._closing, self._pid = pool, closing, os.getpid()
+        self._permits: Any = None
+        self._connection: Connection | None = None
 
-    def hold(self, permits: threading.Semaphore | AsyncPermits) -> None:
-        """Takes over a permit that the caller has acquired."""
-        self._permits, self._pid = permits, os.getpid()
+    def reserve(self, lane: Lane, seconds: float) -> Plan[bool]:
+        """Waits until the lane has room. Returns False after `seconds`."""
+        if not self.pool.http:
+            permits = self.pool.permits[lane]
+            if not (yield from completed(permits.acquire(timeout=max(seconds, 0)))):
+                return False
+            self._permits = permits
+        if self.pool.is_closed:
+            raise RuntimeError("the client is closed")
+        return True
 
-    def lease(self, pool: Pool[Any]) -> Any:
-        """Returns the httpx client for the request."""
-        self._pid = os.getpid()
-        if not pool.is_default:
-            return pool.http
-        self._lease = pool, pool.lease()
-        return self._lease[1].http
+    def open(self, base: str, request: HttpRequest) -> Plan[Connection]:
+        """Sends a request. Returns the connection, with the body of its response unread."""
+        origin = self._origin = self.pool.origins[base]
+        connection = self._connection = self._take_idle() or self.pool.connect(base)
+        if origin.cookies:
+            request.headers = {"cookie": "; ".join(list(origin.cookies.values())), **request.headers}
+        yield from connection.open(request)
+        for line in () if self.pool.http else connection.cookies:
+            origin.cookies[line.partition("=")[0]] = line.partition(";")[0].strip()
+        return connection
 
-    def set(self, response: object, chunks: object) -> None:
-        self._response, self._chunks = response, chunks
+    def read(self) -> Plan[bytes | None]:
+        """Returns the next part of the body, or None at its end."""
+        if not self._connection or self._pid != os.getpid():
+            raise ConnectionError("the response belongs to the parent process")
+        return self._connection.read()
 
-    def chunks(self) -> Any:
+    def interrupt(self) -> None:
+        """Wakes another thread that reads the body. Closing the socket would not."""
+        if (connection := self._connection) and connection.sock:
+            with suppress(OSError):
+                connection.sock.shutdown(socket.SHUT_RDWR)
+
+    def close(self, is_broken: bool = False) -> None:
+        """Whatever has broken one connection has probably broken the idle ones too."""
+        permits, connection, self._permits, self._connection = self._permits, self._connection, None, None
         if self._pid != os.getpid():
-            raise httpx.ReadError("the response belongs to the parent process")
-        return self._chunks
-
-    def close(self, error: Exception | None = None) -> None:
+            return INHERITED.append(connection)
         # The outcome of the request is known by now, and an error here must not replace it.
-        try:
-            if response := self._take_response():
-                with suppress(Exception):
-                    response.close()
-        finally:
-            unused = self._release(error)
-        for http in unused:
-            with suppress(Exception):
-                http.close()
-
-    async def aclose(self, error: Exception | None = None) -> None:
-        try:
-            if response := self._take_response():
-                with suppress(Exception):
-                    await response.aclose()
-        finally:
-            unused = self._release(error)
-        for http in unused:
-            with suppress(Exception):
-                await http.aclose()
-
-    def _take_response(self) -> Any:
-        response, self._response = self._response, None
-        if response and self._pid != os.getpid():
-            abandon((response, self._chunks))
-            return None
-        return response
-
-    def _release(self, error: Exception | None) -> list[Any]:
-        """Returns the httpx clients that are no longer used."""
-        permits, lease, self._permits, self._lease = self._permits, self._lease, None, None
-        if not (permits or lease) or self._pid != os.getpid():
-            return []
-        unused = lease[0].release(lease[1], error) if lease else []
+        with suppress(Exception):
+            if connection and connection.is_done:
+                self._origin.idle.append(connection)
+            elif connection:
+                self._closing.append(connection.close())
+            if connection:
+                self._closing += self._origin.trim(0 if is_broken or self.pool.is_closed else IDLE_CONNECTIONS_MAX)
         if permits:
             permits.release()
-        return unused
+
+    def _take_idle(self) -> Connection | None:
+        with suppress(IndexError):
+            while not (connection := self._origin.idle.pop()).is_usable:
+                self._closing.append(connection.close())
+            return connection
+        return None

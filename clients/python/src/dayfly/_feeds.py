@@ -8,7 +8,6 @@ consumer waits. All state is guarded by `LOCK`.
 from __future__ import annotations
 
 import os
-import socket
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,12 +15,12 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import urlencode
 
-import httpx
-
-from ._cluster import CONNECTION_ERRORS, EVENTS, Request, Success, parse_object
-from ._drivers import Open, Plan, Receive, Resolve, Sleep, resume
+from ._cluster import EVENTS, Request, Success, parse_object
+from ._connections import CONNECTION_ERRORS
+from ._effects import Plan, Resolve, Sleep, resume
 from ._errors import DayflyError, Refused, SessionLost
 from ._events import EventParser
+from ._exchange import Exchange
 from ._lock import LOCK
 from ._requester import Requester
 from ._retries import backoff
@@ -35,10 +34,8 @@ _PATH_BYTES_MAX = 512 * 1024
 _PACE_SECONDS = 0.025
 _BYTES_PER_SECOND = 4 << 20
 _HOLD_SECONDS_MAX = 15
-# After a larger response or event, the feed polls, since only polls are paced.
+# After a larger response, the feed keeps polling, since only polls are paced.
 _EVENT_BYTES_MAX = 16 << 10
-# A new request costs about as much as this many repeated changes, and one more for each watch.
-_REPEATS_PER_REQUEST = 100
 # A stream needs a longer `silence` than the interval of its keep-alives.
 _STREAM_SILENCE_SECONDS_MIN = 20
 # A server that ends a stream sooner does so with each event, as Lambda does.
@@ -98,8 +95,8 @@ class Job:
     def __init__(self, feed: Feed) -> None:
         self.feed = feed
         self.is_cancelled = False
-        self.stream: httpx.Response | None = None
-        self.interrupt: Callable[[], object] = self._shut_down_stream
+        self.stream: Exchange | None = None
+        self.interrupt: Callable[[], object] = lambda: self.stream.interrupt() if self.stream else None
         self._pid = os.getpid()
 
     def cancel(self) -> None:
@@ -107,11 +104,8 @@ class Job:
         if self._pid == os.getpid():
             self.interrupt()
 
-    def _shut_down_stream(self) -> None:
-        """Wakes a thread that reads a stream. Closing the socket would not."""
-        if self.stream and not self.stream.is_closed and self.stream.http_version == "HTTP/1.1":
-            with suppress(KeyError, AttributeError, OSError):
-                self.stream.extensions["network_stream"].get_extra_info("socket").shutdown(socket.SHUT_RDWR)
+    def read(self) -> Plan[bytes | None]:
+        return (yield from self.stream.read()) if self.stream and not self.is_cancelled else None
 
 
 class Feed:
@@ -189,8 +183,6 @@ class Feed:
                 result = (yield from self._token(job, effect)) if isinstance(effect, Resolve) else (yield effect)
             except Exception as raised:
                 error = raised
-            if isinstance(effect, Open):
-                job.stream = result if effect.request.headers.get("accept") == EVENTS else None
 
     def _token(self, job: Job, effect: Resolve) -> Plan[object]:
         end, failures = time.monotonic() + self._requester.cluster.deadline, 0
@@ -231,16 +223,18 @@ class Feed:
         """Reads one event stream to its end, and returns whether it had an event."""
         cluster = self._requester.cluster
         headers = {"accept": EVENTS} | ({"last-event-id": member.etag} if member.etag else {})
-        yield from self._requester.send(replace(member.request, headers=headers, is_resumed=bool(member.etag)))
+        request = replace(member.request, headers=headers, is_resumed=bool(member.etag))
+        job.stream = (yield from self._requester.send(request)).stream
         index, parser, has_event = cluster.preferred, EventParser(), False
         with suppress(*CONNECTION_ERRORS):
-            while (chunk := (yield Receive())) is not None:
+            while (chunk := (yield from job.read())) is not None:
                 for event_id, data in parser.feed(chunk):
                     body, has_event = _parse_event(data), True
                     with LOCK:
                         if not job.is_cancelled:
                             member.deliver((event_id or b"").decode("latin-1"), body)
-        cluster.leave(index)
+        if not job.is_cancelled:
+            cluster.leave(index)
         return has_event
 
     def _poll(self, job: Job, members: list[Subscription], hold: int) -> Plan[None]:
@@ -263,23 +257,28 @@ class Feed:
         """Reads one stream. The previous poll has waited for the session, and the next reports any error."""
         cluster, request = self._requester.cluster, self._shared_request(members)
         request.headers["accept"] = EVENTS
-        began, parser, progress = time.monotonic(), EventParser(), _StreamProgress(len(members))
+        began, parser, listed, has_started = time.monotonic(), EventParser(), set[int](), False
         outcome = yield from cluster.attempt(index := cluster.preferred, request, {}, cluster.silence)
+        job.stream = outcome.stream if isinstance(outcome, Success) else None
         try:
-            while isinstance(outcome, Success) and (chunk := (yield Receive())) is not None:
+            while (chunk := (yield from job.read())) is not None:
                 for _, data in parser.feed(chunk):
-                    event = _parse_event(data)
+                    event, has_started = _parse_event(data), True
                     with LOCK:
                         if not job.is_cancelled:
                             self._deliver(members, event)
-                    if not progress.continues_after(event) or len(data) >= _EVENT_BYTES_MAX:
+                    # Each event has all changes since the request. A watch that is no longer listed has
+                    # returned to the value that it had then, which only a new request delivers.
+                    earlier, listed = listed, {change["index"] for change in event["changes"]}
+                    if "more" in event or not earlier <= listed:
                         return
                 if chunk.startswith(b":") and not any(it.waiters for it in members):
                     return
         except CONNECTION_ERRORS:
-            cluster.leave(index)
+            if not job.is_cancelled:
+                cluster.leave(index)
         if not job.is_cancelled:
-            self._can_stream = progress.has_started and time.monotonic() - began > _STREAM_SECONDS_MIN
+            self._can_stream = has_started and time.monotonic() - began > _STREAM_SECONDS_MIN
 
     def _shared_request(self, members: list[Subscription]) -> Request:
         watches = [{"path": it.path, "etag": it.etag} for it in members]
@@ -308,23 +307,6 @@ class Feed:
                 member.detach()
             else:
                 member.fail(error)
-
-
-class _StreamProgress:
-    """Each event has all changes since the stream's request, so it repeats those of earlier events."""
-
-    def __init__(self, watches: int) -> None:
-        self.has_started = False
-        self._listed: set[int] = set()
-        self._repeats_left = _REPEATS_PER_REQUEST + watches
-
-    def continues_after(self, event: dict[str, Any]) -> bool:
-        """Returns False if the next changes need a new request, or would be cheaper with one."""
-        earlier, self._listed = self._listed, {change["index"] for change in event["changes"]}
-        self.has_started = True
-        self._repeats_left -= max(0, len(self._listed) - 1)
-        # A watch that is no longer listed has returned to the value that it had at the request.
-        return earlier <= self._listed and "more" not in event and self._repeats_left > 0
 
 
 def _parse_event(data: bytes) -> dict[str, Any]:

@@ -134,7 +134,7 @@ class FlagSource:
     def _note_failure(self, request: int, error: Exception) -> None:
         """An outage passes by itself. A rejection needs an operator, so it is an error even with known flags."""
         knows_flags = self._listed is not None or bool(self._last_read)
-        if not self._client._mode.is_closed:
+        if not self._client._mode.pools.is_closed:
             self._set_status(request, "stale" if _is_outage(error) and knows_flags else "error", str(error))
 
     def _set_status(self, request: int, status: FlagStatus, message: str | None = None) -> None:
@@ -159,7 +159,7 @@ class FlagSource:
 
     def _run(self, stopped: threading.Event) -> None:
         has_warned = False
-        while not (stopped.is_set() or self._client._mode.is_closed):
+        while not (stopped.is_set() or self._client._mode.pools.is_closed):
             pause = _POLL_SECONDS
             try:
                 self._follow(stopped)

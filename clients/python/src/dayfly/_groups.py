@@ -8,14 +8,19 @@ from typing import Any
 
 from ._futures import settle
 
+FRESH = "dayfly-fresh"
 CALLS_MAX = 128
 # The writes of a group must fit in one frame of the default size.
 _GROUP_LENGTH_MAX = 24_000
-_CALL_LENGTH_MAX = 8_000
-_CALL_HEADERS = ("idempotency-key", "dayfly-retry", "dayfly-observed")
+# The calls that follow others on their key may exceed these limits, since they would otherwise wait
+# for a round trip. A server of 0.3.0 takes fewer calls, and no mixed groups.
+MIXED_CALLS_MAX = 1024
+_UNMIXED_CALLS_MAX = 256
+# Half of nginx's default limit for a request body.
+_FOLLOWERS_LENGTH_MAX = 512 << 10
+CALL_HEADERS = ("idempotency-key", "dayfly-retry", "dayfly-observed", "prefer")
 # A group gets the latest session token of its calls, which covers the others.
-_SESSION_HEADERS = ("dayfly-after", "dayfly-context")
-_HOST_PREFERENCES = ("confirm=", "outage=", "wait=")
+_MERGED_HEADERS = ("dayfly-after", "dayfly-context", "prefer", FRESH)
 
 
 @dataclass(eq=False)
@@ -37,37 +42,29 @@ class GroupedCall:
     send: Callable[[Sequence["GroupedCall"]], Any]
     # If the call has waited, its position, and those of the unfinished calls directly before it.
     ticket: Hashable = None
-    ahead: Sequence[Hashable] = ()
+    ahead: list[Hashable] = field(default_factory=list)
 
 
 def group_path(has_reads: bool, has_writes: bool) -> str:
     return "/v1/group/" + ("reads" if not has_writes else "mixed" if has_reads else "writes")
 
 
-def is_groupable(target: str, body: str | None) -> bool:
-    is_key = target.startswith("/v1/data/")
-    return (is_key or target in ("/v1/batch", "/v1/read")) and len(target) + len(body or "") <= _CALL_LENGTH_MAX
-
-
-def split_headers(headers: dict[str, str]) -> tuple[dict[str, str], dict[str, str]]:
-    """Returns the headers of a call that are its own, and those that its group shares."""
-    own = {name: headers[name] for name in _CALL_HEADERS if name in headers}
-    shared = {name: value for name, value in headers.items() if name not in own and name != "prefer"}
-    for preference in filter(None, headers.get("prefer", "").split(", ")):
-        part = shared if preference.startswith(_HOST_PREFERENCES) else own
-        part["prefer"] = f"{part['prefer']}, {preference}" if "prefer" in part else preference
-    return own, shared
+def is_groupable(target: str) -> bool:
+    return target.startswith("/v1/data/") or target in ("/v1/batch", "/v1/read")
 
 
 def fixed_headers(headers: dict[str, str]) -> frozenset[tuple[str, str]]:
     """Returns the shared headers that all calls of a group must agree on."""
-    return frozenset(item for item in headers.items() if item[0] not in (*_SESSION_HEADERS, "prefer"))
+    return frozenset(item for item in headers.items() if item[0] not in _MERGED_HEADERS)
 
 
 def headers_of(calls: Sequence[GroupedCall]) -> dict[str, str]:
-    """A group has the preferences of its writes, if it has any."""
+    """A group has the preferences of its writes, if it has any, and is as fresh as any of its reads."""
     leading = next((call for call in reversed(calls) if call.is_write), calls[-1])
-    return leading.headers | {name: value for name, value in calls[-1].headers.items() if name != "prefer"}
+    headers = leading.headers | {name: value for name, value in calls[-1].headers.items() if name != "prefer"}
+    # "true" sorts after "best-effort".
+    fresh = max(call.headers.get(FRESH, "") for call in calls)
+    return headers | {FRESH: fresh} if fresh else headers
 
 
 def encode(method: str, target: str, headers: dict[str, str], body: str | None) -> str:
@@ -81,19 +78,22 @@ class _Group:
     calls: list[GroupedCall] = field(default_factory=list)
     length: int = 0
     write: GroupedCall | None = None
-
-    @property
-    def is_full(self) -> bool:
-        return len(self.calls) == CALLS_MAX or self.length > _GROUP_LENGTH_MAX
+    has_reads: bool = False
 
     def add(self, call: GroupedCall) -> None:
         self.calls.append(call)
         self.length += len(call.text)
         self.write = call if call.is_write else self.write
+        self.has_reads |= not call.is_write
+
+    def has_room_for(self, call: GroupedCall) -> bool:
+        return len(self.calls) < CALLS_MAX and self.length + len(call.text) <= _GROUP_LENGTH_MAX
 
     def accepts_follower(self, call: GroupedCall) -> bool:
+        calls_max = MIXED_CALLS_MAX if self.write and self.has_reads else _UNMIXED_CALLS_MAX
+        has_room = len(self.calls) < calls_max and self.length + len(call.text) <= _FOLLOWERS_LENGTH_MAX
         is_confirmed_alike = not (call.is_write and self.write) or self.write.options == call.options
-        return not self.is_full and self.calls[0].route == call.route and is_confirmed_alike
+        return has_room and self.calls[0].route == call.route and is_confirmed_alike
 
 
 def partition(calls: Iterable[GroupedCall]) -> list[list[GroupedCall]]:
@@ -108,7 +108,7 @@ def partition(calls: Iterable[GroupedCall]) -> list[list[GroupedCall]]:
         if call.ahead and not group:
             groups.append(_Group([call]))
             continue
-        if not group or group.is_full:
+        if not group or not (call.ahead or group.has_room_for(call)):
             groups.append(group := _Group())
             latest[kind] = group
         group.add(call)
@@ -147,3 +147,6 @@ class GroupQueue:
             outcomes = [error] * len(group)
         for future, outcome in zip(futures, outcomes, strict=True):
             settle(future, outcome)
+            if group[0].ticket:
+                # Otherwise the tasks' next calls would seem to be made at once, and take turns.
+                await asyncio.sleep(0)

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any, Generic
 from urllib.parse import quote
 
 from ._claims import Claims, KeyName, reading, writing
-from ._cluster import Request, Success, check_seconds
+from ._cluster import Request, Success
 from ._collections import Order, Standing, ValuePage, to_standing
-from ._drivers import Emit, Plan, StreamPlan, T
+from ._effects import Emit, Plan, StreamPlan, T
 from ._errors import OutcomeUnknown
 from ._methods import Bound, M, call, collection_write, stream, write
 from ._pages import read_rest, read_whole
@@ -77,8 +77,6 @@ class Handle(Bound[M], Generic[M, V]):
 
         Raises `NotReached` on timeout.
         """
-        timeout = self._requester.cluster.deadline if timeout is None else timeout
-        check_seconds("timeout", timeout)
         bound = _listed(bound) if isinstance(self, GSet) else bound
         return (yield from self._read_value(False, self._requester.until(self._path, bound, timeout)))
 
@@ -103,12 +101,7 @@ class Handle(Bound[M], Generic[M, V]):
     @call
     def ttls(self, *, fresh: Fresh | None = None) -> Plan[list[ItemTtl]]:
         """Returns the deadlines of elements and fields. `read` returns that of the whole key."""
-        items: list[dict[str, Any]] = []
-        cursor: str | None = ""
-        while cursor is not None:
-            body = (yield from self._reader(fresh).send(self._query(ttls="true", after=cursor))).body
-            items += body.get("ttls", [])
-            cursor = body.get("next")
+        items = yield from self._reader(fresh).collect(self._query(ttls="true", after=""), "ttls")
         return [ItemTtl(item["path"], item["type"], item["expires_at"], item.get("element")) for item in items]
 
     def _read_claims(self) -> Claims:
@@ -116,6 +109,9 @@ class Handle(Bound[M], Generic[M, V]):
 
     def _query(self, **parameters: str | int | None) -> Request:
         return Request("GET", self._path, parameters, claims=self._read_claims())
+
+    def _ask(self, fresh: Fresh | None, **parameters: str | int | None) -> Plan[dict[str, Any]]:
+        return self._fetch(fresh, self._query(**parameters))
 
     def _expire(self, target: object, options: WriteOptions) -> Operation[Any]:
         if "expires_in" not in options and "expires_at" not in options:
@@ -186,7 +182,7 @@ class BCounter(PnCounter[M]):
     @call
     def locked(self, *, fresh: Fresh | None = None) -> Plan[int]:
         """Returns the part of the value that is leased to dead or stalled replicas."""
-        return int((yield from self._reader(fresh).send(self._query())).body.get("locked", 0))
+        return int((yield from self._ask(fresh)).get("locked", 0))
 
     @write
     def unlock(self, **options: Unpack[RequestOptions]) -> Operation[int]:
@@ -200,30 +196,28 @@ class Collection(Handle[M, V]):
     @call
     def size(self, *, fresh: Fresh | None = None) -> Plan[int]:
         """Returns the number of elements, or of top-level field names."""
-        return int((yield from self._reader(fresh).send(self._query(size="true"))).body["size"])
+        return int((yield from self._ask(fresh, size="true"))["size"])
 
     @call
     def has(self, item: Any, *, fresh: Fresh | None = None) -> Plan[bool]:
         """Returns whether the item is present."""
-        return bool((yield from self._reader(fresh).send(self._query(contains=to_json([item])))).body["contains"][0])
+        return bool((yield from self._ask(fresh, contains=to_json([item])))["contains"][0])
 
     @call
     def has_each(self, items: Iterable[Any], *, fresh: Fresh | None = None) -> Plan[list[bool]]:
         """Tests up to 1,000 items, which must fit in one URL."""
-        return list(
-            (yield from self._reader(fresh).send(self._query(contains=to_json(_listed(items))))).body["contains"]
-        )
+        return list((yield from self._ask(fresh, contains=to_json(_listed(items))))["contains"])
 
     @call
     def page(self, *, limit: int = 100, after: str | None = None, fresh: Fresh | None = None) -> Plan[ValuePage[V]]:
         """Returns at most `limit` items (1 to 10,000). `after` is the previous page's `next`."""
-        return self._page((yield from self._reader(fresh).send(self._query(limit=limit, after=after))).body)
+        return self._page((yield from self._ask(fresh, limit=limit, after=after)))
 
     @stream
     def pages(self, *, limit: int = 100, after: str | None = None, fresh: Fresh | None = None) -> StreamPlan[V]:
         """Yields the value of each non-empty page. The pages are not a snapshot."""
         while True:
-            page = self._page((yield from self._reader(fresh).send(self._query(limit=limit, after=after))).body)
+            page = self._page((yield from self._ask(fresh, limit=limit, after=after)))
             if page.value:
                 yield Emit(page.value)
             if not (after := page.next):
@@ -314,7 +308,7 @@ class Map(Collection[M, Fields]):
     @call
     def top(self, count: int, *, order: Order | None = None, fresh: Fresh | None = None) -> Plan[list[Item]]:
         """Returns the `count` fields with the largest numeric values, or the smallest with "asc"."""
-        return _top((yield from self._reader(fresh).send(self._query(top=count, order=order))).body)
+        return _top((yield from self._ask(fresh, top=count, order=order)))
 
     @stream
     def watch_top(self, count: int, *, order: Order | None = None) -> Watched[list[Item]]:
@@ -324,7 +318,7 @@ class Map(Collection[M, Fields]):
     @call
     def rank(self, field: str, *, order: Order | None = None, fresh: Fresh | None = None) -> Plan[Standing | None]:
         """Returns the field's position in the order of `top`, or None if it is not a number."""
-        return to_standing((yield from self._reader(fresh).send(self._query(rank=field, order=order))).body)
+        return to_standing((yield from self._ask(fresh, rank=field, order=order)))
 
     @stream
     def watch_rank(self, field: str, *, order: Order | None = None) -> Watched[Standing | None]:

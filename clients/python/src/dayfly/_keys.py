@@ -42,7 +42,7 @@ class KeySource:
             if last.process == os.getpid() and abs(time.time() - released_at) <= _IDLE_MAX_SECONDS:
                 return last._replace(number=last.number + 1)
             self._idle.clear()
-        return Key(secrets.token_hex(12), 1, os.getpid())
+        return Key(secrets.token_urlsafe(12), 1, os.getpid())
 
     def release(self, key: Key) -> None:
         """Frees the id of a write that has succeeded without a repeated attempt."""

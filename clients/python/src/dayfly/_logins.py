@@ -14,9 +14,10 @@ from functools import partial
 from typing import Any, Literal, NamedTuple, get_args
 
 from ._client import Client, check_integration
-from ._cluster import FRESH, Request
-from ._errors import Refused, Unavailable
+from ._cluster import Request
+from ._errors import Refused, Unavailable, ignoring
 from ._eviction import evicting_caches
+from ._groups import FRESH
 from ._handles import NAME_BYTES_MAX, op
 from ._requester import Requester
 from ._session import Session
@@ -116,14 +117,11 @@ class Logins:
     def destroy(self, id: str) -> None:
         if not self._fits(id):
             return
-        try:
-            self._write(self._change_outage, *self._logout(id))
-        except Refused as error:
-            if error.code != "store_full":
-                raise
-            # There is no room to record the logout, but a session without a flag is invalid too.
-            key = self._prefix + id
-            self._write(self._change_outage, op.lwwregister(key).delete(), op.dwflag(key).delete())
+        with ignoring("store_full"):
+            return self._write(self._change_outage, *self._logout(id))
+        # There is no room to record the logout, but a session without a flag is invalid too.
+        key = self._prefix + id
+        self._write(self._change_outage, op.lwwregister(key).delete(), op.dwflag(key).delete())
 
     def _start(self, outage: _WriteOutage | None, id: str, text: str, seconds: float, former: str | None) -> None:
         key, ttl = self._prefix + id, min(seconds, TTL_SECONDS_MAX)
@@ -150,12 +148,9 @@ class Logins:
         renewal = [op.lwwregister(key).expire(expires_in=ttl), op.dwflag(key).expire(expires_in=ttl)]
         # With a copy of the session, later requests do not wait for this unconfirmed write.
         requester = replace(self._requester, session=Session(self._requester.session._unwaived()))
-        try:
+        # If the replica has no room for more unconfirmed writes, a later request renews the session.
+        with ignoring("busy"):
             evicting_caches(self.client, partial(self._send, requester, None, renewal))
-        except Unavailable as error:
-            # If the replica has no room for more unconfirmed writes, a later request renews the session.
-            if error.code != "busy":
-                raise
 
     def _fits(self, id: str) -> bool:
         return id.isprintable() and len((self._prefix + id).encode()) <= NAME_BYTES_MAX

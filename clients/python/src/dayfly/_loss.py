@@ -11,7 +11,7 @@ from enum import Enum, auto
 from urllib.parse import quote
 
 from ._cluster import Cluster, Failure, Request, Success
-from ._drivers import Plan
+from ._effects import Plan
 from ._lock import LOCK
 from ._session import EMPTY_TOKEN, Session
 
@@ -142,8 +142,8 @@ class LossDetector:
                 failure = yield from self.probe(index, part, self._limit(end))
                 if failure is None:
                     survey.found.add(part)
-                elif failure.code == "not_yet" and failure.is_complete:
-                    survey.lacking.append((part, failure.replica))
+                elif failure.is_lacking:
+                    survey.lacking.append((part, failure.headers.get("dayfly-replica")))
                 else:
                     survey.is_partial = True
                     break
@@ -155,7 +155,7 @@ class LossDetector:
         """Returns whether the replica shows no sign of lag, and records any in the survey."""
         # Only a replica that is bootstrapping or in a repair fails to satisfy the empty token.
         if failure := (yield from self.probe(index, EMPTY_TOKEN, self._limit(end))):
-            survey.is_behind |= failure.code == "not_yet" or not failure.is_complete
+            survey.is_behind |= failure.code == "not_yet" or failure.headers.get("dayfly-complete") == "false"
             survey.is_partial |= not failure.is_down
             return False
         request = Request("GET", "/readyz", base=self._root(index))
@@ -192,7 +192,7 @@ class LossDetector:
             # Only `dayfly up` routes to other replicas by name.
             base = f"{self._root(witness)}/replicas/{quote(name, safe='')}"
             failure = yield from self.probe(witness, part, self._limit(end), base)
-            if not (failure and failure.code == "not_yet" and failure.is_complete and failure.replica == name):
+            if not (failure and failure.is_lacking and failure.headers.get("dayfly-replica") == name):
                 return True
         return False
 

@@ -7,7 +7,9 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from functools import wraps
 from typing import Any, Concatenate, Generic, Literal, ParamSpec, Protocol, TypeVar, overload
 
-from ._drivers import Asyncio, Blocking, Plan, StreamPlan, T
+from ._cluster import Request
+from ._drivers import Asyncio, Blocking
+from ._effects import Plan, StreamPlan, T
 from ._requester import Requester, Watched
 from ._values import Fresh, Operation
 from ._watches import AsyncWatch, BlockingWatch
@@ -28,15 +30,15 @@ class Bound(Generic[M]):
         """Returns the requester for a read. None stands for the client's setting."""
         return self._requester.with_fresh(fresh)
 
+    def _fetch(self, fresh: Fresh | None, request: Request) -> Plan[dict[str, Any]]:
+        """Returns the body of a read's response."""
+        return (yield from self._reader(fresh).send(request)).body
+
 
 class _Method:
-    _function: Callable[..., Any]
-
-    def _bind(self, owner: Any, perform: Callable[[Any], Any]) -> Any:
-        if owner is None:
-            return self._function
-        method = self._function.__get__(owner)
-        return wraps(method)(lambda *args, **kwargs: perform(method(*args, **kwargs)))
+    def _define(self, function: Callable[..., Any], perform: Callable[[Any, Any], Any]) -> None:
+        """`perform` gets the owner, and what the function has returned."""
+        self._method = wraps(function)(lambda it, /, *args, **kwargs: perform(it, function(it, *args, **kwargs)))
 
 
 def _driver(owner: Bound[Any]) -> Any:
@@ -49,28 +51,28 @@ class call(_Method, Generic[P, T]):
     """A method with one result."""
 
     def __init__(self, function: Callable[Concatenate[Any, P], Plan[T]]) -> None:
-        self._function = function
+        self._define(function, lambda owner, plan: _driver(owner).run(plan))
 
     @overload
     def __get__(self, owner: Bound[Blocking], _: object) -> Callable[P, T]: ...
     @overload
     def __get__(self, owner: Bound[Asyncio], _: object) -> Callable[P, Coroutine[Any, Any, T]]: ...
-    def __get__(self, owner: Any, _: object) -> Any:
-        return self._bind(owner, lambda plan: _driver(owner).run(plan))
+    def __get__(self, owner: Any, _: Any) -> Any:
+        return self._method.__get__(owner, _)
 
 
 class stream(_Method, Generic[P, T]):
     """A method whose results are iterated over."""
 
     def __init__(self, function: Callable[Concatenate[Any, P], StreamPlan[T] | Watched[T]]) -> None:
-        self._function = function
+        self._define(function, lambda owner, plan: _iterate(_driver(owner), plan))
 
     @overload
     def __get__(self, owner: Bound[Blocking], _: object) -> Callable[P, Generator[T, None, None]]: ...
     @overload
     def __get__(self, owner: Bound[Asyncio], _: object) -> Callable[P, AsyncGenerator[T, None]]: ...
-    def __get__(self, owner: Any, _: object) -> Any:
-        return self._bind(owner, lambda plan: _iterate(_driver(owner), plan))
+    def __get__(self, owner: Any, _: Any) -> Any:
+        return self._method.__get__(owner, _)
 
 
 def _iterate(driver: Blocking | Asyncio, source: StreamPlan[T] | Watched[T]) -> object:
@@ -96,7 +98,7 @@ class _Write(_Method, Generic[P, T, Default]):
     """A handle method that builds an operation. A handle bound to a client also applies it."""
 
     def __init__(self, function: Callable[Concatenate[Any, P], Operation[T]]) -> None:
-        self._function = function
+        self._define(function, lambda owner, made: owner._mode.run(owner._apply(made)) if owner._mode else made)
 
     @overload
     def __get__(self, owner: Bound[Blocking], _: object) -> BoundWrite[P, Default, T, None]: ...
@@ -106,8 +108,8 @@ class _Write(_Method, Generic[P, T, Default]):
     ) -> BoundWrite[P, Coroutine[Any, Any, Default], Coroutine[Any, Any, T], Coroutine[Any, Any, None]]: ...
     @overload
     def __get__(self, owner: Bound[None], _: object) -> Callable[P, Operation[Any]]: ...
-    def __get__(self, owner: Any, _: object) -> Any:
-        return self._bind(owner, lambda made: owner._mode.run(owner._apply(made)) if owner._mode else made)
+    def __get__(self, owner: Any, _: Any) -> Any:
+        return self._method.__get__(owner, _)
 
 
 class write(_Write[P, T, T]):

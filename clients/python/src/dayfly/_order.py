@@ -1,8 +1,8 @@
 """Makes concurrent calls on one key take effect in the order in which they were made.
 
 A call is sent only after all earlier calls that do not commute with it have ended, including their
-retries. If calls keep arriving meanwhile, that would build a backlog. They then follow the earlier
-calls in their group, which the server applies in order.
+retries. So that this builds no backlog, the waiting calls follow each other in one group, which the
+server applies in order.
 """
 
 import asyncio
@@ -13,12 +13,12 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import partial
-from itertools import islice, takewhile
+from itertools import islice, pairwise, takewhile
 from operator import is_not
 
 from ._claims import EXCLUSIVE, READ, Access, Claims, KeyName
 from ._futures import settle, within
-from ._groups import CALLS_MAX, GroupedCall
+from ._groups import MIXED_CALLS_MAX, GroupedCall
 
 
 class EarlyEnd(Enum):
@@ -61,6 +61,17 @@ class _Stage:
     # An ordered set, so that commuting calls too are sent in order.
     tickets: "dict[Ticket, None]" = field(default_factory=dict)
 
+    def may_follow(self, ahead: "_Stage") -> bool:
+        """If the response to a group is lost, a read's retry also sees the later writes.
+
+        These therefore follow a read only to prevent a backlog.
+        """
+        return self.is_busy or ahead.access != READ or self.access == READ
+
+    @property
+    def may_share(self) -> bool:
+        return all(ticket.wake and ticket.may_share for ticket in self.tickets)
+
 
 @dataclass(eq=False)
 class Ticket:
@@ -102,13 +113,16 @@ class CallOrder:
     def _end_iteration(self) -> None:
         self._iteration, self._is_in_iteration = self._iteration + 1, False
 
-    def ahead_of(self, ticket: Ticket) -> list[Ticket]:
-        """Returns the unfinished calls directly before `ticket`."""
-        ahead: list[Ticket] = []
+    def locate(self, ticket: Ticket, call: GroupedCall) -> None:
+        """Records which calls the first request after a wait must follow."""
+        if not ticket.may_share:
+            return
+        ticket.may_share, call.ticket = False, ticket
         for name, own in ticket.stages.items():
             earlier = [stage for stage in takewhile(partial(is_not, own), self._stages[name]) if stage.tickets]
-            ahead += earlier[-1].tickets if earlier else ()
-        return ahead
+            if earlier:
+                # No group has the stage itself.
+                call.ahead += earlier[-1].tickets if own.may_follow(earlier[-1]) else [own]
 
     def enter(self, claims: Claims) -> Ticket:
         ticket = Ticket(claims)
@@ -161,21 +175,15 @@ class CallOrder:
             ticket.blocked -= 1
             if ticket.is_ready and ticket.wake:
                 ticket.wake(None)
-        if _may_share(stages[0]):
-            _invite(islice(stages, 1, CALLS_MAX))
-
-
-def _may_share(stage: _Stage) -> bool:
-    return all(ticket.wake and ticket.may_share for ticket in stage.tickets)
+        if stages[0].may_share:
+            _invite(islice(stages, MIXED_CALLS_MAX))
 
 
 def _invite(stages: Iterable[_Stage]) -> None:
-    """Lets the calls of a backlog follow in the group of the first stage.
-
-    If the response to a group is lost, a retry also sees the later writes. Calls that were all made
-    at once therefore take turns.
-    """
-    for stage in takewhile(lambda stage: stage.is_busy and _may_share(stage), stages):
+    """Lets the waiting calls follow in the group of the first stage."""
+    for ahead, stage in pairwise(stage for stage in stages if stage.tickets):
+        if not (stage.may_share and stage.may_follow(ahead)):
+            return
         stage.is_closed = True
         for ticket in stage.tickets:
             if ticket.wake:
@@ -185,8 +193,8 @@ def _invite(stages: Iterable[_Stage]) -> None:
 class Place:
     """The ticket that a plan holds, if any, in one of the orders of its event loop."""
 
-    def __init__(self, orders: dict[object, CallOrder], scope: object) -> None:
-        self._orders, self._scope = orders, scope
+    def __init__(self, orders: dict[object, CallOrder]) -> None:
+        self._orders = orders
         self._key: object = None
         self._ticket: Ticket | None = None
 
@@ -194,7 +202,7 @@ class Place:
         """Returns the ticket for these claims. One for other claims is given up."""
         if self._ticket is None or self._ticket.claims != claims:
             self.leave()
-            self._key = (self._scope, session)
+            self._key = (asyncio.get_running_loop(), session)
             if self._key not in self._orders:
                 self._orders[self._key] = CallOrder()
             self._orders[self._key].note_iteration()
@@ -202,10 +210,8 @@ class Place:
         return self._ticket
 
     def locate(self, call: GroupedCall) -> None:
-        """Records which calls the first request after a wait must follow."""
-        if self._ticket and self._ticket.may_share:
-            self._ticket.may_share = False
-            call.ticket, call.ahead = self._ticket, self._orders[self._key].ahead_of(self._ticket)
+        if self._ticket:
+            self._orders[self._key].locate(self._ticket, call)
 
     def leave(self) -> None:
         ticket, self._ticket = self._ticket, None
@@ -235,22 +241,25 @@ class TurnQueue:
     """The turns of the calls in a blocking `gather`, by their index."""
 
     def __init__(self, claims: Sequence[Claims]) -> None:
-        self._order = CallOrder()
-        self._tickets = [self._order.enter(it) for it in claims]
-        # When each waiting call gives up.
+        self.order = CallOrder()
+        self.tickets = [self.order.enter(it) for it in claims]
+        # When each waiting call gives up, and the results of the waits that have ended.
         self._deadlines: dict[int, float] = {}
+        self._due: dict[int, object] = {}
 
-    def wait(self, index: int, seconds: float) -> None:
-        self._deadlines[index] = time.monotonic() + seconds
-
-    def leave(self, index: int) -> None:
-        self._order.leave(self._tickets[index])
+    def wait(self, index: int, turn: Turn) -> None:
+        ticket, self._deadlines[index] = self.tickets[index], time.monotonic() + turn.seconds
+        if ticket.is_ready:
+            self._due[index] = None
+        else:
+            ticket.wake, ticket.may_share = partial(self._due.__setitem__, index), turn.may_share
 
     def take_due(self) -> dict[int, object]:
-        """Returns the result of each wait that has ended: None, or a TimeoutError."""
-        now, due = time.monotonic(), dict[int, object]()
-        for index, deadline in list(self._deadlines.items()):
-            if now > deadline or self._tickets[index].is_ready:
-                due[index] = TimeoutError() if now > deadline else None
-                del self._deadlines[index]
-        return due
+        """Returns the result of each wait that has ended, as `await_turn` does, or a TimeoutError."""
+        now = time.monotonic()
+        due = self._due | {index: TimeoutError() for index, deadline in self._deadlines.items() if now > deadline}
+        self._due.clear()
+        for index in due:
+            self.tickets[index].wake = None
+            del self._deadlines[index]
+        return dict(sorted(due.items()))

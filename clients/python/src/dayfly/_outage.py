@@ -7,7 +7,7 @@ import math
 import time
 from collections.abc import Callable
 
-from ._drivers import Plan, Sleep, Spawn
+from ._effects import Plan, Sleep, Spawn
 from ._lock import LOCK
 
 # How long all URLs must have failed. A restart that is quicker causes no error.

@@ -2,10 +2,8 @@
 
 import os
 import ssl
-from collections.abc import Sequence
 from functools import lru_cache
 from ipaddress import ip_address, ip_network
-from typing import Any
 from urllib.request import getproxies, proxy_bypass
 
 import httpx
@@ -30,16 +28,6 @@ def _load_context(_kind: object, file: str | None, directory: str | None) -> ssl
             except OSError as error:
                 raise ValueError(f"cannot load PEM certificates from {variable}={path}: {error}") from error
     return context
-
-
-def proxy_options(urls: Sequence[str]) -> dict[str, Any]:
-    """Returns the arguments that make an httpx client follow `is_direct` for these URLs."""
-    direct = [url for url in map(httpx.URL, urls) if is_direct(url)]
-    # httpx fails on a proxy that it does not support, even if no request would use it.
-    return {
-        "trust_env": len(direct) < len(urls),
-        "mounts": {f"{url.scheme}://{url.netloc.decode()}": None for url in direct},
-    }
 
 
 def is_direct(url: httpx.URL) -> bool:

@@ -3,18 +3,15 @@
 from typing import Any
 
 from ._cluster import Request, Success
-from ._drivers import Plan
-from ._errors import Refused
+from ._effects import Plan
+from ._errors import ignoring
 from ._requester import Requester
 
 
 def read_whole(requester: Requester, path: str, attempt: Plan[Success], fields: str | None = None) -> Plan[Success]:
     """Runs a read of one key, and reads it in pages instead if its value is too large."""
-    try:
+    with ignoring("answer_too_large"):
         return (yield from attempt)
-    except Refused as error:
-        if error.code != "answer_too_large":
-            raise
     return (yield from read_pages(requester, path, fields))
 
 

@@ -26,19 +26,21 @@ class AsyncPermits:
         self._free = count
         self._waiters: deque[asyncio.Future[None]] = deque()
 
-    async def acquire(self, seconds: float) -> None:
-        """Raises TimeoutError after `seconds`."""
+    async def acquire(self, timeout: float) -> bool:
         if self._free:
             self._free -= 1
-            return
+            return True
         waiter = asyncio.get_running_loop().create_future()
         self._waiters.append(waiter)
         try:
-            await within(seconds, waiter)
+            await within(timeout, waiter)
+        except TimeoutError:
+            return False
         except asyncio.CancelledError:
             if waiter.done() and not waiter.cancelled() and waiter.exception() is None:
                 self.release()
             raise
+        return True
 
     def release(self) -> None:
         while self._waiters:

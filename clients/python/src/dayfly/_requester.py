@@ -5,8 +5,8 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Generic, get_args
 from urllib.parse import unquote
 
-from ._cluster import Cluster, Request, Success
-from ._drivers import Plan, T
+from ._cluster import Cluster, Request, Success, check_seconds
+from ._effects import Plan, T
 from ._errors import NotReached, OutcomeUnknown, SessionAhead, Unavailable
 from ._failures import unknown_outcome
 from ._keys import KEY, RETRY, SEQUENCED
@@ -86,7 +86,9 @@ class Requester:
             if prefix in unquote(request.path) or to_json(prefix)[1:-1] in (request.body or ""):
                 observe()
 
-    def until(self, path: str, bound: object, seconds: float) -> Plan[Success]:
+    def until(self, path: str, bound: object, timeout: float | None) -> Plan[Success]:
+        seconds = self.cluster.deadline if timeout is None else timeout
+        check_seconds("timeout", seconds)
         try:
             return (yield from self.send(Request("GET", path, {"until": to_json(bound)}), seconds))
         except Unavailable as error:
@@ -97,6 +99,16 @@ class Requester:
     def watch(self, request: Request, convert: Callable[[dict[str, Any]], T]) -> "Watched[T]":
         # A watch waits by design, so it must not hold up other calls.
         return Watched(self, replace(request, claims=None), convert)
+
+    def collect(self, request: Request, name: str) -> Plan[list[Any]]:
+        """Returns the array `name` of all pages."""
+        items: list[Any] = []
+        while True:
+            body = (yield from self.send(request)).body
+            items += body.get(name, [])
+            if not body.get("next"):
+                return items
+            request.query = {**request.query, "after": body["next"]}
 
     def send(self, request: Request, poll_seconds: float | None = None) -> Plan[Success]:
         """Tries the URLs in turn until the deadline. With `poll_seconds`, long-polls for that time."""

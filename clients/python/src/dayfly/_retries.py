@@ -9,11 +9,11 @@ import time
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from ._cluster import FRESH, Failure, Request, Success, Window
-from ._drivers import Plan, Sleep
+from ._cluster import Failure, Request, Success, Window
+from ._effects import Plan, Sleep
 from ._errors import DayflyError, Refused, Unavailable
 from ._failures import final_error, session_lost
-from ._groups import is_groupable
+from ._groups import FRESH, is_groupable
 from ._keys import KEY, RETRY
 from ._loss import Finding
 from ._order import EarlyEnd, Turn
@@ -98,8 +98,7 @@ class Retries:
         request = self._request
         if not request.claims:
             return None
-        may_share &= self._may_group() and not (request.is_urgent or self._fresh)
-        may_share &= is_groupable(request.path, request.body)
+        may_share &= self._may_group() and is_groupable(request.path) and not request.is_preliminary
         pause = _OUTAGE_PAUSE_SECONDS if request.is_data_read and self._fresh is not True else math.inf
         while True:
             try:
@@ -212,7 +211,8 @@ class Retries:
                 return failure
         headers = _waiting(request, attempt.after, attempt.wait)
         outcome = yield from self._cluster.attempt(attempt.index, request, headers, attempt.limit)
-        if request.outage == "fail" and isinstance(outcome, Success) and outcome.headers.get(FRESH) == "false":
+        is_outdated = isinstance(outcome, Success) and outcome.headers.get(FRESH) == "false"
+        if is_outdated and request.outage == "fail" and not request.is_write:
             return Failure(_MAY_BE_OUTDATED, 503, "no_replica")
         return outcome
 
@@ -243,8 +243,9 @@ class Retries:
 
     def _note_failure(self, attempt: _Attempt, failure: Failure) -> None:
         request, url, now = self._request, self._cluster.urls[attempt.index], time.monotonic()
-        if failure.time_left is not None and request.hold is None and not request.is_stream:
-            self._function_end = now + failure.time_left
+        left_ms = failure.headers.get("dayfly-time-left-ms", "")
+        if left_ms.isdecimal() and request.hold is None and not request.is_stream:
+            self._function_end = now + int(left_ms) / 1000
         if request.hold:
             # The deadline of a watch starts when its connection fails.
             request.hold, self._end = 0, now + self._cluster.deadline
@@ -268,10 +269,11 @@ class Retries:
 
     def _prepare_retry(self, attempt: _Attempt, failure: Failure, is_last: bool) -> Plan[bool]:
         """Chooses the next URL, and waits if necessary. Returns whether another attempt follows."""
-        if failure.is_final and failure.code == "not_yet" and attempt.after:
+        is_final = "dayfly-final" in failure.headers
+        if is_final and failure.code == "not_yet" and attempt.after:
             self._session._discard([attempt.after])
             raise session_lost(self._request)
-        if failure.is_final or not failure.is_transient:
+        if is_final or not failure.is_transient:
             return False
         if failure.was_queued:
             self._index = self._cluster.preferred
@@ -385,7 +387,7 @@ def mark_retry(request: Request) -> None:
 def _waiting(request: Request, after: str, wait: int) -> dict[str, str]:
     confirm = request.confirm and f"confirm={request.confirm}"
     outage = request.outage and f"outage={request.outage}"
-    preferences = [request.headers.get("prefer"), confirm, outage, f"wait={wait}" if wait else None]
+    preferences = [confirm, outage, f"wait={wait}" if wait else None]
     prefer = ", ".join(filter(None, preferences))
     headers = {"prefer": prefer} if prefer else {}
     if after:

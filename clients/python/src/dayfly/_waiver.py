@@ -6,7 +6,7 @@ The JavaScript client has the same rules in `waiver.js`.
 import time
 from dataclasses import dataclass, field
 
-from ._drivers import Plan
+from ._effects import Plan
 from ._loss import LossDetector
 
 # The time that a call needs to wait a second for the writes, and then to repeat its request.

@@ -14,7 +14,8 @@ from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import suppress
 from typing import Any, Generic, NoReturn
 
-from ._drivers import Asyncio, Blocking, Plan, T
+from ._drivers import Asyncio, Blocking
+from ._effects import Plan, T
 from ._feeds import Feed, Job, Subscription
 from ._lock import LOCK
 from ._requester import Watched

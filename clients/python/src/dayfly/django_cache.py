@@ -6,7 +6,7 @@
 """
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 from typing import Any
 
@@ -23,6 +23,15 @@ from ._values import TTL_SECONDS_MAX
 __all__ = ["DayflyCache"]
 
 _LOG = logging.getLogger("dayfly")
+
+
+def _in_thread(name: str) -> Callable[..., Any]:
+    """Returns the async version of a method."""
+
+    async def method(self: BaseCache, *args: Any, **kwargs: Any) -> Any:
+        return await sync_to_async(getattr(self, name))(*args, **kwargs)
+
+    return method
 
 
 class DayflyCache(BaseCache):
@@ -109,19 +118,10 @@ class DayflyCache(BaseCache):
 
     # The inherited versions of these methods make one call per key, or are not atomic.
 
-    async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
-        return await sync_to_async(self.get_many)(keys, version)
-
-    async def aset_many(
-        self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
-    ) -> list[Any]:
-        return await sync_to_async(self.set_many)(data, timeout, version)
-
-    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        await sync_to_async(self.delete_many)(keys, version)
-
-    async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
-        return await sync_to_async(self.incr)(key, delta, version)
+    aget_many = _in_thread("get_many")
+    aset_many = _in_thread("set_many")
+    adelete_many = _in_thread("delete_many")
+    aincr = _in_thread("incr")
 
     def _seconds(self, timeout: Any) -> float | None:
         """Returns a TTL, None for none, or 0 for a value that expires at once."""

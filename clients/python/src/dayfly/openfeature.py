@@ -6,14 +6,14 @@ import json
 import logging
 import os
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from typing import Any
 from uuid import UUID
 
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.event import ProviderEvent, ProviderEventDetails
 from openfeature.exception import ErrorCode, GeneralError
-from openfeature.flag_evaluation import FlagResolutionDetails, FlagValueType, Reason
+from openfeature.flag_evaluation import FlagResolutionDetails, Reason
 from openfeature.provider import AbstractProvider, FeatureProvider, Metadata
 
 from ._client import Client, check_integration
@@ -24,12 +24,25 @@ from ._values import Fresh
 
 __all__ = ["DayflyProvider"]
 
-_Object = Sequence[FlagValueType] | Mapping[str, FlagValueType]
 _EVENTS = {
     "ready": ProviderEvent.PROVIDER_READY,
     "stale": ProviderEvent.PROVIDER_STALE,
     "error": ProviderEvent.PROVIDER_ERROR,
 }
+
+
+def _resolvers(*kinds: type) -> tuple[Callable[..., Any], Callable[..., Any]]:
+    """Returns the blocking and the async method for flags whose value has one of these types."""
+
+    def resolve(
+        self: Any, flag_key: str, default_value: object, evaluation_context: EvaluationContext | None = None
+    ) -> Any:
+        return self._resolve(flag_key, default_value, evaluation_context, *kinds)
+
+    async def resolve_async(*args: Any, **kwargs: Any) -> Any:
+        return await asyncio.to_thread(resolve, *args, **kwargs)
+
+    return resolve, resolve_async
 
 
 class DayflyProvider(AbstractProvider):
@@ -75,55 +88,11 @@ class DayflyProvider(AbstractProvider):
     def shutdown(self) -> None:
         self._source.stop()
 
-    def resolve_boolean_details(
-        self, flag_key: str, default_value: bool, evaluation_context: EvaluationContext | None = None
-    ) -> FlagResolutionDetails[bool]:
-        return self._resolve(flag_key, default_value, evaluation_context, bool)
-
-    async def resolve_boolean_details_async(
-        self, flag_key: str, default_value: bool, evaluation_context: EvaluationContext | None = None
-    ) -> FlagResolutionDetails[bool]:
-        return await asyncio.to_thread(self.resolve_boolean_details, flag_key, default_value, evaluation_context)
-
-    def resolve_string_details(
-        self, flag_key: str, default_value: str, evaluation_context: EvaluationContext | None = None
-    ) -> FlagResolutionDetails[str]:
-        return self._resolve(flag_key, default_value, evaluation_context, str)
-
-    async def resolve_string_details_async(
-        self, flag_key: str, default_value: str, evaluation_context: EvaluationContext | None = None
-    ) -> FlagResolutionDetails[str]:
-        return await asyncio.to_thread(self.resolve_string_details, flag_key, default_value, evaluation_context)
-
-    def resolve_integer_details(
-        self, flag_key: str, default_value: int, evaluation_context: EvaluationContext | None = None
-    ) -> FlagResolutionDetails[int]:
-        return self._resolve(flag_key, default_value, evaluation_context, int)
-
-    async def resolve_integer_details_async(
-        self, flag_key: str, default_value: int, evaluation_context: EvaluationContext | None = None
-    ) -> FlagResolutionDetails[int]:
-        return await asyncio.to_thread(self.resolve_integer_details, flag_key, default_value, evaluation_context)
-
-    def resolve_float_details(
-        self, flag_key: str, default_value: float, evaluation_context: EvaluationContext | None = None
-    ) -> FlagResolutionDetails[float]:
-        return self._resolve(flag_key, default_value, evaluation_context, float)
-
-    async def resolve_float_details_async(
-        self, flag_key: str, default_value: float, evaluation_context: EvaluationContext | None = None
-    ) -> FlagResolutionDetails[float]:
-        return await asyncio.to_thread(self.resolve_float_details, flag_key, default_value, evaluation_context)
-
-    def resolve_object_details(
-        self, flag_key: str, default_value: _Object, evaluation_context: EvaluationContext | None = None
-    ) -> FlagResolutionDetails[_Object]:
-        return self._resolve(flag_key, default_value, evaluation_context, dict, list)
-
-    async def resolve_object_details_async(
-        self, flag_key: str, default_value: _Object, evaluation_context: EvaluationContext | None = None
-    ) -> FlagResolutionDetails[_Object]:
-        return await asyncio.to_thread(self.resolve_object_details, flag_key, default_value, evaluation_context)
+    resolve_boolean_details, resolve_boolean_details_async = _resolvers(bool)
+    resolve_string_details, resolve_string_details_async = _resolvers(str)
+    resolve_integer_details, resolve_integer_details_async = _resolvers(int)
+    resolve_float_details, resolve_float_details_async = _resolvers(float)
+    resolve_object_details, resolve_object_details_async = _resolvers(dict, list)
 
     def _resolve(
         self, name: str, default: object, context: EvaluationContext | None, *kinds: type
