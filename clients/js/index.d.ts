@@ -358,7 +358,7 @@ export interface LimitDecision {
 
 /**
  * An operation that changes only TTLs: of a whole key or field, or of the listed elements or
- * fields. It is separate from `Operation` so that code which narrows that union is unaffected.
+ * fields.
  */
 export type ExpireOperation = RequiredExpiry &
   (
@@ -366,13 +366,6 @@ export type ExpireOperation = RequiredExpiry &
     | { type: "gset" | "orset" | "rwset" | "twopset"; expire: readonly Json[] }
     | { type: "map" | "pair"; expire: readonly string[] }
   );
-/** Any operation on a field, including changes of TTLs at any depth. */
-export type FieldChange =
-  FieldOperation | ExpireOperation | (Expiry & { type: "map"; update: { [name: string]: FieldChange } });
-/** Any operation of a batch, including changes of TTLs. */
-export type BatchChange =
-  | BatchOperation
-  | ({ key: string } & (FieldChange | (Expiry & { type: "pair" } & ({ fst: FieldChange } | { snd: FieldChange }))));
 
 export interface Defined<D> {
   readonly name: string;
@@ -601,24 +594,28 @@ export type KeyFilter = Pick<Filter, "prefix" | "limit" | "after"> & { details?:
 export type ListedKey = Key & { bytes?: number; size?: number; expires_at?: number; value?: Json };
 
 /** An operation on a map field or on one side of a pair. */
-export type FieldOperation = Expiry &
-  (
-    | { type: "gcounter" | "pncounter" | "lexcounter"; increment: Numeric }
-    | { type: "pncounter" | "lexcounter"; decrement: Numeric }
-    | { type: "gset" | "orset" | "rwset" | "twopset"; add: readonly Json[] }
-    | { type: "orset" | "rwset" | "twopset"; remove: readonly Json[] }
-    | { type: "lwwregister" | "mvregister" | "ivar"; set: Json }
-    | { type: "maxregister" | "minregister"; set: Numeric | JsonNumber }
-    | { type: "ewflag" | "dwflag"; enable: true }
-    | { type: "ewflag" | "dwflag"; disable: true }
-    | { type: "map"; update: { [name: string]: FieldOperation } }
-    | { type: "map"; remove: readonly string[] }
-  );
-export type Operation =
-  | FieldOperation
+export type FieldChange =
+  | ExpireOperation
+  | (Expiry &
+      (
+        | { type: "gcounter" | "pncounter" | "lexcounter"; increment: Numeric }
+        | { type: "pncounter" | "lexcounter"; decrement: Numeric }
+        | { type: "gset" | "orset" | "rwset" | "twopset"; add: readonly Json[] }
+        | { type: "orset" | "rwset" | "twopset"; remove: readonly Json[] }
+        | { type: "lwwregister" | "mvregister" | "ivar"; set: Json }
+        | { type: "maxregister" | "minregister"; set: Numeric | JsonNumber }
+        | { type: "ewflag" | "dwflag"; enable: true }
+        | { type: "ewflag" | "dwflag"; disable: true }
+        | { type: "map"; update: { [name: string]: FieldChange } }
+        | { type: "map"; remove: readonly string[] }
+      ));
+/** An operation of a batch. */
+export type BatchChange = { key: string } & (
+  | FieldChange
   | (Expiry & { type: "bcounter" } & ({ increment: Numeric } | { decrement: Numeric } | { unlock: true }))
-  | (Expiry & { type: "pair" } & ({ fst: FieldOperation } | { snd: FieldOperation }));
-export type BatchOperation = { key: string } & (Operation | { type: Type; delete: true });
+  | (Expiry & { type: "pair" } & ({ fst: FieldChange } | { snd: FieldChange }))
+  | { type: Type; delete: true }
+);
 
 export interface Member {
   name: string;

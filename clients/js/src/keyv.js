@@ -1,11 +1,11 @@
 // A storage adapter for Keyv 5 and 6. It is documented in keyv.d.ts.
 
+import { internals } from "./api/internals.js";
 import { keyFor, ttlSeconds } from "./base/bounds.js";
 import { checkOptions, checkStore } from "./base/error.js";
-import { isEdgeRuntime } from "./base/platform.js";
 import { byteLength, inBatches, pack, unpack } from "./cache/cache-entries.js";
 import { Eviction, KEYV_PREFIX, SMALL_BYTES_MAX } from "./cache/eviction.js";
-import { asStep, distinct, inOrder, READ } from "./calls/claims.js";
+import { asStep, distinct, READ } from "./calls/claims.js";
 import { checkFresh } from "./calls/fresh.js";
 import { confirmed, urgent } from "./calls/policy.js";
 
@@ -14,15 +14,12 @@ import { confirmed, urgent } from "./calls/policy.js";
  * @typedef {import("../index.js").BatchChange} BatchChange
  * @typedef {import("./calls/claims.js").Turn} Turn
  * @typedef {{key: string, value: unknown, ttl?: number}} KeyvEntry
- * @typedef {{entry: KeyvEntry, errors?: Promise<Map<string, Error>>}} QueuedSet
  */
 
 /** This many values of the maximum size fit in one response. */
 const LARGE_VALUES_MAX = 32;
 /** The server's limit for one read. */
 const KEYS_MAX = 1000;
-/** A text of this length fits in a value, however it is escaped. */
-const SHORT_TEXT_MAX = 10_000;
 
 const deletion = (/** @type {string} */ key) => /** @type {const} */ ({ type: "lwwregister", key, delete: true });
 
@@ -31,12 +28,6 @@ function isSmall(/** @type {BatchChange} */ operation) {
   return (
     Reflect.get(operation, "expiresIn") !== null && byteLength(Reflect.get(operation, "set") ?? 0) <= SMALL_BYTES_MAX
   );
-}
-
-/** Returns whether a set stores its value as it is, so that other calls can share its outcome. */
-function isMergeable(/** @type {KeyvEntry | undefined} */ entry) {
-  const { value, ttl = 0 } = entry ?? {};
-  return typeof value === "string" && value.length <= SHORT_TEXT_MAX && ttl >= 0 && !isEdgeRuntime();
 }
 
 /** Keyv 5 sets the property `namespace`. Keyv 6 puts its namespace into the keys instead. */
@@ -48,8 +39,6 @@ export class KeyvDayfly {
   #read;
   #write;
   #eviction;
-  /** @type {Map<string, QueuedSet>} The sets that have not begun, and are the last call on their key. */
-  #queuedSets = new Map();
   #hasWarnedOfSize = false;
 
   /**
@@ -78,10 +67,7 @@ export class KeyvDayfly {
   }
 
   async get(/** @type {string} */ key) {
-    const register = this.#register(key);
-    // A read between two queued sets would keep them from merging. It gets the value of the first.
-    const { entry, errors } = this.#queuedSets.get(register.key) ?? {};
-    if (isMergeable(entry) && (await errors?.catch(() => {}))?.size === 0) return entry?.value;
+    const register = this.#db.lwwregister(this.#name(key));
     const stored = await this.#inOrder([register.key], READ, (turn) => register.get(asStep(this.#read, turn)));
     return this.#unpack(key, stored);
   }
@@ -101,17 +87,13 @@ export class KeyvDayfly {
   }
 
   async set(/** @type {string} */ key, /** @type {unknown} */ value, /** @type {number | undefined} */ ttlMs) {
-    const name = this.#name(key);
-    const error = (await this.#setOne(name, { key, value, ttl: ttlMs })).get(name);
+    const [error] = await this.#setAll([{ key, value, ttl: ttlMs }]);
     if (error) throw error;
     return true;
   }
 
   async setMany(/** @type {KeyvEntry[]} */ entries) {
-    const names = entries.map(({ key }) => this.#name(key));
-    const byName = new Map(entries.map((entry, at) => [names[at], entry]));
-    const errors = await this.#inOrder(names, undefined, (turn) => this.#store(byName, turn));
-    return names.map((name) => !errors.has(name));
+    return (await this.#setAll(entries)).map((error) => !error);
   }
 
   async delete(/** @type {string} */ key) {
@@ -126,8 +108,7 @@ export class KeyvDayfly {
   }
 
   async clear() {
-    this.#queuedSets.clear();
-    await inOrder(this.#db, [{ key: this.#scope() }], this.#write, () => this.#clear());
+    await internals(this.#db).transport.inOrder([{ key: this.#scope() }], this.#write, () => this.#clear());
   }
 
   async #clear() {
@@ -158,29 +139,17 @@ export class KeyvDayfly {
    * @param {(turn: Turn) => Promise<T>} task
    */
   #inOrder(names, mode, task) {
-    for (const name of names) this.#queuedSets.delete(name);
     const claims = distinct([{ key: this.#scope(), mode: "entry" }, ...names.map((key) => ({ key, mode }))]);
-    return inOrder(this.#db, claims, this.#write, task);
+    const needsOneRequest = names.length <= (mode === READ ? LARGE_VALUES_MAX : 1);
+    return internals(this.#db).transport.inOrder(claims, this.#write, task, needsOneRequest);
   }
 
-  /** Replaces the value of a queued set if possible, so that a stampede on a key takes two writes. */
-  #setOne(/** @type {string} */ name, /** @type {KeyvEntry} */ entry) {
-    const earlier = this.#queuedSets.get(name);
-    if (earlier?.errors && isMergeable(earlier.entry) && isMergeable(entry)) {
-      earlier.entry = entry;
-      return earlier.errors;
-    }
-    /** @type {QueuedSet} */
-    const set = { entry };
-    const forget = () => this.#queuedSets.get(name) === set && this.#queuedSets.delete(name);
-    let hasBegun = false;
-    set.errors = this.#inOrder([name], undefined, (turn) => {
-      hasBegun = true;
-      forget();
-      return this.#store(new Map([[name, set.entry]]), turn);
-    }).finally(forget);
-    if (!hasBegun) this.#queuedSets.set(name, set);
-    return set.errors;
+  /** Returns the error of each entry, if it has one. */
+  async #setAll(/** @type {KeyvEntry[]} */ entries) {
+    const names = entries.map(({ key }) => this.#name(key));
+    const byName = new Map(entries.map((entry, at) => [names[at], entry]));
+    const errors = await this.#inOrder(names, undefined, (turn) => this.#store(byName, turn));
+    return names.map((name) => errors.get(name));
   }
 
   /**
@@ -224,13 +193,13 @@ export class KeyvDayfly {
   }
 
   /** Returns whether each entry existed. */
-  #deleteAll(/** @type {string[]} */ keys) {
+  async #deleteAll(/** @type {string[]} */ keys) {
     const names = keys.map((key) => this.#name(key));
-    return this.#inOrder(names, undefined, async (turn) => {
-      const found = await this.#readAll(names, turn);
-      await this.#delete(names);
-      return found.map((stored) => (stored?.deflated ?? stored?.value) !== undefined);
-    });
+    const existed = this.hasMany(keys);
+    // The error of the deletion comes first, since it says whether that was applied.
+    existed.catch(() => {});
+    await this.#inOrder(names, undefined, (turn) => this.#delete(names, turn));
+    return existed;
   }
 
   /** @returns {Promise<BatchChange>} */
@@ -250,18 +219,13 @@ export class KeyvDayfly {
     }
   }
 
-  #unpack(/** @type {string} */ key, /** @type {Stored | null | undefined} */ stored) {
+  #unpack(/** @type {string} */ key, /** @type {any} */ stored) {
     if (stored) this.#eviction.noteHit(this.#name(key));
     return unpack(stored);
   }
 
-  async #delete(/** @type {string[]} */ names) {
-    for (const batch of inBatches(names.map(deletion))) await this.#db.batch(batch, asStep(this.#write));
-  }
-
-  /** @returns {import("../index.js").Register<Stored>} */
-  #register(/** @type {string} */ key) {
-    return this.#db.lwwregister(this.#name(key));
+  async #delete(/** @type {string[]} */ names, /** @type {Turn | undefined} */ turn = undefined) {
+    for (const batch of inBatches(names.map(deletion))) await this.#db.batch(batch, asStep(this.#write, turn));
   }
 
   #name(/** @type {string} */ key) {

@@ -1,10 +1,10 @@
 // A provider for OpenFeature's server SDK. It is documented in openfeature.d.ts.
 
 import { ErrorCode, OpenFeatureEventEmitter, ProviderEvents } from "@openfeature/server-sdk";
-import { URLS } from "./api/database.js";
+import { internals } from "./api/internals.js";
 import { checkOptions, checkStore } from "./base/error.js";
 import { isEdgeRuntime } from "./base/platform.js";
-import { checkFresh, FRESH } from "./calls/fresh.js";
+import { checkFresh } from "./calls/fresh.js";
 import { FlagRules } from "./flags/flag-rules.js";
 import { FlagSource } from "./flags/flag-source.js";
 
@@ -47,7 +47,7 @@ export class DayflyProvider {
       },
     );
     // A watch is neither fresh nor subject to a function's staleness bound.
-    const mayServeWatch = !(fresh ?? Reflect.get(db, FRESH)) && !involvesFunction(db);
+    const mayServeWatch = !(fresh ?? internals(db).fresh) && !involvesFunction(db);
     const isWatching = watch ?? !involvesFunction(db);
     this.initialize = () => (isWatching ? this.#source.start(mayServeWatch) : this.#initializeWithoutWatch());
   }
@@ -133,5 +133,5 @@ export class DayflyProvider {
 /** Returns whether a watch would keep a billed function running, or end with a request. */
 function involvesFunction(/** @type {Dayfly} */ db) {
   const isInside = Reflect.get(globalThis, "process")?.env?.AWS_LAMBDA_RUNTIME_API;
-  return Boolean(isInside) || isEdgeRuntime() || String(Reflect.get(db, URLS)).includes(".lambda-url.");
+  return Boolean(isInside) || isEdgeRuntime() || internals(db).urls.includes(".lambda-url.");
 }

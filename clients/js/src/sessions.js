@@ -1,7 +1,6 @@
 // Login sessions for any framework. They are documented in sessions.d.ts.
 
 import { ttlSeconds } from "./base/bounds.js";
-import { randomHex } from "./base/random.js";
 import { READ } from "./calls/claims.js";
 import { StoredSessions } from "./logins/stored-sessions.js";
 
@@ -24,21 +23,21 @@ export class Sessions {
   }
 
   async create(/** @type {object} */ data) {
-    const id = randomHex(ID_BYTES);
+    const id = crypto.getRandomValues(new Uint8Array(ID_BYTES)).toHex();
     // No other call can know the id yet.
     await this.#stored.save(id, { text: toText(data), expiresIn: this.#expiresIn, isFirst: true, isLogin: true });
     return id;
   }
 
   async get(/** @type {Cookie} */ id) {
-    const session = isId(id) && (await this.#stored.inOrder(id, READ, () => this.#stored.load(id)));
+    const session = isId(id) && (await this.#stored.inOrder(id, READ, (turn) => this.#stored.load(id, turn)));
     return session ? JSON.parse(session.text) : null;
   }
 
   async set(/** @type {string} */ id, /** @type {object} */ data) {
     if (!isId(id)) throw new TypeError("set needs the id of a session, as create returns it");
     const save = { text: toText(data), expiresIn: this.#expiresIn };
-    await this.#stored.inOrder(id, undefined, () => this.#stored.save(id, save));
+    await this.#stored.inOrder(id, undefined, (turn) => this.#stored.save(id, save, turn));
   }
 
   async touch(/** @type {Cookie} */ id) {
@@ -46,7 +45,7 @@ export class Sessions {
   }
 
   async destroy(/** @type {Cookie} */ id) {
-    if (isId(id)) await this.#stored.inOrder(id, undefined, () => this.#stored.destroy(id));
+    if (isId(id)) await this.#stored.destroy(id);
   }
 }
 

@@ -1,7 +1,6 @@
 // Makes access tokens and their keys with Web Crypto. The API is documented in tokens.d.ts.
 
 import { checkOptions } from "./base/error.js";
-import { randomHex } from "./base/random.js";
 
 /** @typedef {import("../tokens.js").Grant} Grant */
 
@@ -12,7 +11,8 @@ const LIFETIME_MAX_SECONDS = 365 * 86_400;
 const PKCS8_PREFIX = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
 export function makeKey() {
-  return `${randomHex(4)}:hs256:${randomHex(32)}`;
+  const random = crypto.getRandomValues(new Uint8Array(4 + SECRET_BYTES_MIN)).toHex();
+  return `${random.slice(0, 8)}:hs256:${random.slice(8)}`;
 }
 
 /**
@@ -75,7 +75,7 @@ async function importFirstKey(/** @type {unknown} */ keys) {
     return { id, algorithm: "HS256", key };
   }
   if (kind === "ed25519-private" && /^[\w-]{43}=?$/.test(text)) {
-    const seed = Array.from(atob(text.replaceAll("-", "+").replaceAll("_", "/")), (byte) => byte.charCodeAt(0));
+    const seed = Uint8Array.fromBase64(text, { alphabet: "base64url" });
     const key = await crypto.subtle.importKey("pkcs8", Uint8Array.of(...PKCS8_PREFIX, ...seed), "Ed25519", false, [
       "sign",
     ]);
@@ -91,6 +91,5 @@ function utf8(/** @type {string} */ text) {
 }
 
 function base64Url(/** @type {Uint8Array} */ bytes) {
-  const binary = Array.from(bytes, (byte) => String.fromCharCode(byte)).join("");
-  return btoa(binary).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
+  return bytes.toBase64({ alphabet: "base64url", omitPadding: true });
 }

@@ -6,7 +6,7 @@ import { request as httpRequest } from "node:http";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
-import { brotliCompressSync, constants, createGzip, deflateRawSync, deflateSync, gzipSync } from "node:zlib";
+import { brotliCompressSync, constants, createGzip, deflateSync, gzipSync } from "node:zlib";
 import { Dayfly } from "dayfly";
 import { LONG_TIMEOUTS } from "./partition.js";
 import { makeToken, serve, TOKEN_KEYS, up } from "./servers.js";
@@ -82,11 +82,8 @@ async function read(t, options, coding, body, status = 200) {
 
 const COMPRESSORS = [
   ["gzip", gzipSync],
-  ["X-GZip", gzipSync],
   ["deflate", deflateSync],
-  ["deflate", deflateRawSync],
   ["br", brotliCompressSync],
-  ["gzip, br", (bytes) => brotliCompressSync(gzipSync(bytes))],
 ];
 
 for (const [transport, options] of Object.entries(TRANSPORTS)) {
@@ -94,8 +91,6 @@ for (const [transport, options] of Object.entries(TRANSPORTS)) {
     for (const [coding, compress] of COMPRESSORS) {
       assert.deepEqual(await read(t, options, coding, compress(JSON_BODY)), VALUE, coding);
     }
-    assert.deepEqual(await read(t, options, "gzip", gzipSync(JSON_BODY).subarray(0, -8)), VALUE, "no trailer");
-    assert.deepEqual(await read(t, options, "identity", `\ufeff${JSON_BODY}`), VALUE, "byte order mark");
     assert.equal(await read(t, options, "gzip", undefined, 204), null);
     const error = gzipSync('{"error":{"code":"forbidden","message":"no"}}');
     await assert.rejects(read(t, options, "gzip", error, 403), { code: "forbidden" });
@@ -104,21 +99,13 @@ for (const [transport, options] of Object.entries(TRANSPORTS)) {
   test(`${transport} rejects truncated and corrupt responses`, async (t) => {
     for (const [coding, compress] of COMPRESSORS) {
       const whole = compress(JSON_BODY);
-      await assert.rejects(read(t, options, coding, whole.subarray(0, whole.length / 2)), { code: "bad_answer" });
+      const code = options.fetch ? "bad_answer" : "unreachable";
+      await assert.rejects(read(t, options, coding, whole.subarray(0, whole.length / 2)), { code });
+      await assert.rejects(read(t, options, coding, Buffer.alloc(20, 255)), { code: "unreachable" });
     }
     await assert.rejects(read(t, options, "unknown", gzipSync(JSON_BODY)), { code: "bad_answer" });
-    for (const coding of ["gzip", "deflate", "br"]) {
-      const message = options.fetch ? /./ : new RegExp(`the response is not valid ${coding} data`);
-      await assert.rejects(read(t, options, coding, Buffer.alloc(20, 255)), { code: "unreachable", message });
-    }
   });
 }
-
-test("node:http limits the layers of compression", async (t) => {
-  const codings = Array(6).fill("gzip");
-  const body = codings.reduce((bytes) => gzipSync(bytes), JSON_BODY);
-  await assert.rejects(read(t, {}, codings.join(), body), /more than 5 content encodings/);
-});
 
 test("a watch works through a gateway that compresses every response", async (t) => {
   const { url } = await up(t, "--replicas", "1");

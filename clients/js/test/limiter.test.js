@@ -49,7 +49,7 @@ test("a limiter at one replica", async (t) => {
       const other = intercepted((target, init) => ((writes += Number(init.method === "POST")), fetch(target, init)));
       for (let hit = 0; hit < 10; hit++)
         assert.equal((await other.limiter(algorithm, options).hit("flood")).allowed, false);
-      assert.equal(writes, algorithm === "fixed" ? 2 : 0);
+      assert.equal(writes, 2);
       assert.equal((await db.limiter(algorithm, { ...options, limit: 100 }).peek("flood")).remaining, 95);
     });
 

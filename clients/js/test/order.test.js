@@ -66,21 +66,12 @@ test("the queue of a key", async (t) => {
     assert.ok(paths.length < 50, `${paths.length} requests`);
   });
 
-  await t.test("merges a stampede of cache writes", async () => {
+  await t.test("sends a stampede of cache writes in one group", async () => {
     const { db, paths, release } = stalled(url);
     const cache = new KeyvDayfly(db);
     release();
     await Promise.all(times(100, (index) => cache.set("hot", `${index}`)));
     assert.deepEqual([paths.length, await cache.get("hot")], [2, "99"]);
-  });
-
-  await t.test("merges cache writes that have reads between them", async () => {
-    const { db, paths, release } = stalled(url);
-    const cache = new KeyvDayfly(db);
-    release();
-    const reads = times(100, (index) => Promise.all([cache.set("mixed", `${index}`), cache.get("mixed")]));
-    const values = (await Promise.all(reads)).map(([, value]) => value);
-    assert.deepEqual([values, paths.length], [times(100, String), 3]);
   });
 
   await t.test("reads many cache entries in one request, or in several if they are large", async () => {

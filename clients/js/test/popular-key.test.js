@@ -5,6 +5,8 @@ import { test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { Dayfly } from "dayfly";
 import { rateLimitStore } from "dayfly/express";
+import { KeyvDayfly } from "dayfly/keyv";
+import { Sessions } from "dayfly/sessions";
 import { link } from "./link.js";
 import { LONG_TIMEOUTS } from "./partition.js";
 import { generator } from "./programs.js";
@@ -35,11 +37,11 @@ async function buffered(to, init) {
 }
 
 /** Makes each visit in its own turn. Returns their results, and the most rounds that one took. */
-async function traffic(network, visit) {
+async function traffic(network, visit, visitsPerRound = VISITS_PER_ROUND) {
   const results = [];
   let [round, unfinished, longest] = [0, 0, 0];
   for (; round < ROUNDS || unfinished > 0; round++) {
-    for (let count = 0; round < ROUNDS && count < VISITS_PER_ROUND; count++) {
+    for (let count = 0; round < ROUNDS && count < visitsPerRound; count++) {
       const began = round;
       unfinished++;
       results.push(
@@ -56,9 +58,10 @@ test("a call on a popular key takes at most two round trips", async (t) => {
   const { url } = await up(t, "--replicas", "1");
   const connect = (network) => new Dayfly(url, { ...LONG_TIMEOUTS, fetch: network.fetch });
 
-  async function checkCounter(db, network, key) {
+  async function checkCounter(db, network, key, { options, visits } = {}) {
     const likes = db.gcounter(key);
-    const { results, longest } = await traffic(network, (n) => (n % 2 ? likes.increment() : likes.get()));
+    const visit = (n) => (n % 2 ? likes.increment() : likes.get(options));
+    const { results, longest } = await traffic(network, visit, visits);
     assert.equal(longest, 2);
     results.forEach((value, n) => assert.equal(value, Math.ceil(n / 2)));
   }
@@ -73,6 +76,74 @@ test("a call on a popular key takes at most two round trips", async (t) => {
     t.mock.method(globalThis, "fetch", network.fetch);
     await checkCounter(new Dayfly(url, LONG_TIMEOUTS), network, "framework");
   });
+
+  await t.test("if the reads are fresh", async () => {
+    const network = new Rounds();
+    await checkCounter(connect(network), network, "fresh", { options: { fresh: true } });
+  });
+
+  await t.test("if hundreds of calls arrive in each round trip", async () => {
+    const network = new Rounds();
+    await checkCounter(connect(network), network, "hundreds", { visits: 400 });
+  });
+
+  /** Alternates writes and reads, each of which must return the previous write. */
+  async function checkValues(network, write, read, length) {
+    const text = (n) => `${n}`.padEnd(length);
+    const { results, longest } = await traffic(network, (n) => (n % 2 ? read() : write(text(n))));
+    assert.equal(longest, 2);
+    results.forEach((value, n) => n % 2 && assert.equal(value, text(n - 1)));
+  }
+
+  await t.test("if the values are large", async () => {
+    const network = new Rounds();
+    const register = connect(network).lwwregister("large");
+    await checkValues(network, register.set, register.get, 20_000);
+  });
+
+  await t.test("in a cache", async () => {
+    const network = new Rounds();
+    const cache = new KeyvDayfly(connect(network));
+    const [write, read] = [(text) => cache.set("k", text), () => cache.get("k")];
+    await checkValues(network, write, read, 20_000);
+  });
+
+  await t.test("in a session", async () => {
+    const [network, id] = [new Rounds(), await new Sessions(new Dayfly(url, LONG_TIMEOUTS)).create({})];
+    const sessions = new Sessions(connect(network));
+    const [write, read] = [(text) => sessions.set(id, { text }), async () => (await sessions.get(id)).text];
+    await checkValues(network, write, read, 10);
+  });
+
+  await t.test("if each caller waits for its previous call", async () => {
+    const [network, random] = [new Rounds(), generator(1)];
+    const likes = connect(network).gcounter("callers");
+    let [rounds, running] = [0, 32];
+    for (let caller = 0; caller < running; caller++) {
+      (async () => {
+        for (let call = 0; call < 10; call++) await (random(2) ? likes.increment() : likes.get());
+        running--;
+      })();
+      await nextTurn();
+    }
+    for (; running > 0; rounds++) await network.finishOne();
+    assert.ok(rounds <= 2 * 10, `${rounds} rounds`);
+  });
+
+  for (const algorithm of ["fixed", "sliding"]) {
+    await t.test(`in a ${algorithm} window, or four once hits need a refund`, async () => {
+      for (const [limit, most] of [
+        [1000, 2],
+        [30, 4],
+      ]) {
+        const network = new Rounds();
+        const limiter = connect(network).limiter(`${algorithm}-${limit}`, { limit, windowMs: 3_600_000, algorithm });
+        const { results, longest } = await traffic(network, (n) => (n % 2 ? limiter.peek("a") : limiter.hit("a")));
+        assert.ok(longest <= most, `${longest} rounds`);
+        results.forEach(({ remaining }, n) => assert.equal(remaining, Math.max(0, limit - 1 - (n >> 1))));
+      }
+    });
+  }
 
   await t.test("in a random mix, whose reads return what they would alone", async () => {
     const [network, random] = [new Rounds(), generator(1)];

@@ -52,7 +52,7 @@ test("the deadline ends a call whose fetch or token never comes", async () => {
   await assert.rejects(write({ fetch: never }), {
     code: "timeout",
     outcome: "unknown",
-    idempotencyKey: /^dayfly-seq:\w{24}:1$/,
+    idempotencyKey: /^dayfly-seq:\w{16}:1$/,
   });
   await assert.rejects(write({ token: never }), { code: "no_token", outcome: "refused" });
 });
@@ -73,7 +73,7 @@ test("an exception after a write was sent leaves its outcome unknown", async () 
   const onRetry = () => {
     throw new RangeError("a bug in a callback");
   };
-  const unknown = { code: "client_error", outcome: "unknown", idempotencyKey: /^dayfly-seq:\w{24}:1$/ };
+  const unknown = { code: "client_error", outcome: "unknown", idempotencyKey: /^dayfly-seq:\w{16}:1$/ };
   await assert.rejects(scripted([LOST], { onRetry }).counter.increment(), unknown);
   await assert.rejects(scripted([ok({ "dayfly-context": "not a token" })]).counter.increment(), unknown);
   await assert.rejects(scripted([errorResponse(503, "busy")], { onRetry }).counter.increment(), RangeError);

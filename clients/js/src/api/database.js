@@ -2,30 +2,17 @@ import { bindMethods } from "../base/bind.js";
 import { checkOptions } from "../base/error.js";
 import { keepsRunning } from "../base/platform.js";
 import { TOKEN_CACHE, TokenCache } from "../calls/access-token.js";
-import { distinct, IN_ORDER, modeOf, READ } from "../calls/claims.js";
-import { FRESH, FRESH_HEADER, isDataPath } from "../calls/fresh.js";
-import { KEEPS_RUNNING, WITH_DEADLINES } from "../calls/policy.js";
+import { distinct, modeOf, READ } from "../calls/claims.js";
+import { FRESH_HEADER, isDataPath } from "../calls/fresh.js";
+import { WITH_DEADLINES } from "../calls/policy.js";
 import { CALL_OPTIONS, query, READ_OPTIONS, Transport, WRITE_OPTIONS } from "../calls/transport.js";
 import { Limiter } from "../limits/limiter.js";
 import { watch, WATCH_OPTIONS } from "../watches/watch.js";
 import { LOCAL } from "../wire/local.js";
 import { importLines } from "./backup.js";
 import { Trigger, View } from "./definitions.js";
-import {
-  BoundedCounter,
-  Counter,
-  ElementSet,
-  FieldMap,
-  Flag,
-  GrowingCounter,
-  GrowingSet,
-  INTERNAL_COUNTER,
-  Pair,
-  rankedName,
-  Register,
-  toStanding,
-  toWire,
-} from "./handles.js";
+import * as handles from "./handles.js";
+import { INTERNALS } from "./internals.js";
 
 /**
  * @typedef {import("../calls/policy.js").Options} Options
@@ -49,13 +36,6 @@ const CONNECTION_OPTIONS = [
 ];
 const DATA_OPTIONS = ["idempotency", "session", "lossTimeoutMs", "acceptIncomplete", "exactNumbers", "fresh"];
 
-/** The key of an internal property. It is registered, because there may be several copies of this module. */
-export const URLS = Symbol.for("dayfly.urls");
-/** The key of an internal method, which returns a client of the same cluster without a session. */
-export const WITHOUT_SESSION = Symbol.for("dayfly.withoutSession");
-/** The key of an internal method, which reports the writes that may concern a prefix until a signal. */
-export const ON_WRITE = Symbol.for("dayfly.onWrite");
-
 /** A client for one Dayfly cluster. Its methods are documented in index.d.ts. */
 export class Dayfly {
   #transport;
@@ -65,51 +45,52 @@ export class Dayfly {
     options = withTokenCache(options);
     this.#transport = new Transport(urls, options);
     this.session = this.#transport.session;
-    Object.defineProperty(this, URLS, { value: String(urls) });
-    Object.defineProperty(this, FRESH, { value: options.fresh ?? false });
     /** @type {Dayfly | undefined} */
     let sessionless;
-    Object.defineProperty(this, WITHOUT_SESSION, {
-      value: () => (sessionless ??= new Dayfly(urls, { ...options, session: false, fresh: false })),
-    });
-    Object.defineProperty(this, ON_WRITE, { value: this.#onWrite.bind(this) });
-    Object.defineProperty(this, IN_ORDER, { value: this.#transport.inOrder.bind(this.#transport) });
-    Object.defineProperty(this, KEEPS_RUNNING, { value: keepsRunning() && !options[LOCAL]?.mayFreeze });
-    Object.defineProperty(this, INTERNAL_COUNTER, {
-      value: (/** @type {string} */ key) => new Counter(this.#transport, "pncounter", key, () => 0, true),
-    });
+    const value = {
+      transport: this.#transport,
+      urls: String(urls),
+      fresh: options.fresh,
+      keepsRunning: keepsRunning() && !options[LOCAL]?.mayFreeze,
+      limits: { scopes: new Map(), held: new Map(), fullUntil: new Map() },
+      withoutSession: () => (sessionless ??= new Dayfly(urls, { ...options, session: false, fresh: false })),
+    };
+    // UI frameworks leave a frozen object out of their proxies.
+    Object.defineProperty(this, INTERNALS, { value: Object.freeze(value) });
     bindMethods(this);
   }
 
-  #onWrite(/** @type {string} */ prefix, /** @type {() => void} */ listener, /** @type {AbortSignal} */ signal) {
-    const [inPath, inBody] = [encodeURIComponent(prefix), JSON.stringify(prefix).slice(1, -1)];
-    const observe = (/** @type {string} */ path, /** @type {string} */ body) =>
-      (path.includes(inPath) || body.includes(inBody)) && listener();
-    this.#transport.writeObservers.add(observe);
-    signal.addEventListener("abort", () => this.#transport.writeObservers.delete(observe));
-  }
-
-  gcounter = (/** @type {string} */ key) => new GrowingCounter(this.#transport, "gcounter", key, () => 0);
-  pncounter = (/** @type {string} */ key) => new Counter(this.#transport, "pncounter", key, () => 0);
-  bcounter = (/** @type {string} */ key) => new BoundedCounter(this.#transport, "bcounter", key, () => 0);
-  lexcounter = (/** @type {string} */ key) => new Counter(this.#transport, "lexcounter", key, () => 0);
-  gset = (/** @type {string} */ key) => new GrowingSet(this.#transport, "gset", key, () => []);
-  orset = (/** @type {string} */ key) => new ElementSet(this.#transport, "orset", key, () => []);
-  rwset = (/** @type {string} */ key) => new ElementSet(this.#transport, "rwset", key, () => []);
-  twopset = (/** @type {string} */ key) => new ElementSet(this.#transport, "twopset", key, () => []);
-  lwwregister = (/** @type {string} */ key) => new Register(this.#transport, "lwwregister", key, () => null);
-  mvregister = (/** @type {string} */ key) => new Register(this.#transport, "mvregister", key, () => []);
-  maxregister = (/** @type {string} */ key) => new Register(this.#transport, "maxregister", key, () => null);
-  minregister = (/** @type {string} */ key) => new Register(this.#transport, "minregister", key, () => null);
-  ivar = (/** @type {string} */ key) => new Register(this.#transport, "ivar", key, () => null);
-  ewflag = (/** @type {string} */ key) => new Flag(this.#transport, "ewflag", key, () => false);
-  dwflag = (/** @type {string} */ key) => new Flag(this.#transport, "dwflag", key, () => false);
-  map = (/** @type {string} */ key) => new FieldMap(this.#transport, "map", key, () => ({}));
-  pair = (/** @type {string} */ key) => new Pair(this.#transport, "pair", key, () => ({}));
+  gcounter = this.#factory(handles.GrowingCounter, "gcounter");
+  pncounter = this.#factory(handles.Counter, "pncounter");
+  bcounter = this.#factory(handles.BoundedCounter, "bcounter");
+  lexcounter = this.#factory(handles.Counter, "lexcounter");
+  gset = this.#factory(handles.GrowingSet, "gset");
+  orset = this.#factory(handles.ElementSet, "orset");
+  rwset = this.#factory(handles.ElementSet, "rwset");
+  twopset = this.#factory(handles.ElementSet, "twopset");
+  lwwregister = this.#factory(handles.Register, "lwwregister");
+  mvregister = this.#factory(handles.Register, "mvregister");
+  maxregister = this.#factory(handles.Register, "maxregister");
+  minregister = this.#factory(handles.Register, "minregister");
+  ivar = this.#factory(handles.Register, "ivar");
+  ewflag = this.#factory(handles.Flag, "ewflag");
+  dwflag = this.#factory(handles.Flag, "dwflag");
+  map = this.#factory(handles.FieldMap, "map");
+  pair = this.#factory(handles.Pair, "pair");
   view = (/** @type {string} */ name) => new View(this.#transport, "views", name);
   trigger = (/** @type {string} */ name) => new Trigger(this.#transport, "triggers", name);
   limiter = (/** @type {string} */ name, /** @type {import("../../index.js").LimiterOptions} */ options) =>
     new Limiter(this, name, options);
+
+  /**
+   * @template H
+   * @param {new (transport: Transport, type: string, key: string) => H} Handle
+   * @param {string} type
+   * @returns {(key: string) => H}
+   */
+  #factory(Handle, type) {
+    return (key) => new Handle(this.#transport, type, key);
+  }
 
   forgetToken() {
     this.#transport.forgetToken();
@@ -119,7 +100,7 @@ export class Dayfly {
     checkOptions(options, [...WRITE_OPTIONS, "changed"]);
     if (!Array.isArray(operations)) throw new TypeError("a batch must be an array of operations");
     const prefer = options.changed && "return=representation";
-    const body = operations.map(toWire);
+    const body = operations.map(handles.toWire);
     const claims = distinct(body.map((wire) => ({ key: wire.key, mode: modeOf(wire.type, wire) })));
     const request = { method: "POST", path: "/v1/batch", body, write: true, prefer, claims };
     return (await this.#transport.send(request, options)).json;
@@ -178,12 +159,17 @@ export class Dayfly {
    * @param {Options | undefined} options
    */
   async rank(key, filter, options) {
-    return toStanding(await this.page({ ...filter, rank: rankedName(key) }, options));
+    return handles.toStanding(await this.page({ ...filter, rank: handles.rankedName(key) }, options));
   }
 
   watchRank(/** @type {string} */ key, /** @type {Query | undefined} */ filter, /** @type {Options} */ options = {}) {
     checkOptions(options, WATCH_OPTIONS);
-    return watch(this.#transport, `/v1/data${query({ ...filter, rank: rankedName(key) })}`, options, toStanding);
+    return watch(
+      this.#transport,
+      `/v1/data${query({ ...filter, rank: handles.rankedName(key) })}`,
+      options,
+      handles.toStanding,
+    );
   }
 
   watch(/** @type {Query} */ filter = {}, /** @type {Options} */ options = {}) {
@@ -205,10 +191,8 @@ export class Dayfly {
     return json.saved;
   }
 
-  async members(/** @type {Options | undefined} */ options) {
-    const members = [];
-    for await (const member of this.#pages("/v1/members", "members", {}, options)) members.push(member);
-    return members;
+  members(/** @type {Options | undefined} */ options) {
+    return Array.fromAsync(this.#pages("/v1/members", "members", {}, options));
   }
 
   watchMembers(/** @type {Options} */ options = {}) {

@@ -2,11 +2,11 @@
 
 import { bindMethods } from "../base/bind.js";
 import { checkOptions } from "../base/error.js";
-import { stringify } from "../base/json.js";
+import { isObject, stringify } from "../base/json.js";
 import { isDataPath } from "../calls/fresh.js";
 import { CALL_OPTIONS, query, READ_OPTIONS, segment, WRITE_OPTIONS } from "../calls/transport.js";
 import { sendRead, watch, WATCH_OPTIONS } from "../watches/watch.js";
-import { isObject, toWire } from "./handles.js";
+import { toWire } from "./handles.js";
 
 /**
  * @typedef {import("../calls/policy.js").Options} Options

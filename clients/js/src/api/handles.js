@@ -2,7 +2,7 @@
 
 import { bindMethods } from "../base/bind.js";
 import { checkOptions, valueUnread } from "../base/error.js";
-import { stringify } from "../base/json.js";
+import { isObject, stringify } from "../base/json.js";
 import { asStep, modeOf, READ } from "../calls/claims.js";
 import { TURN } from "../calls/policy.js";
 import { CALL_OPTIONS, query, READ_OPTIONS, segment, WRITE_OPTIONS } from "../calls/transport.js";
@@ -25,28 +25,23 @@ import { readRest, readWhole } from "./pages.js";
 const NOTHING_OBSERVED = "01-01-";
 const PAGE_SIZE = 100;
 const MINIMAL = "return=minimal";
-/** The key of an internal method of the client, which returns a `pncounter` whose methods are not bound. */
-export const INTERNAL_COUNTER = Symbol.for("dayfly.internalCounter");
 const UPDATE_OPTIONS = [...WRITE_OPTIONS, "expiresIn", "expiresAt", "ttlIfNone", "minimal"];
 
 class Handle {
   #transport;
   #path;
-  #empty;
 
   /**
-   * `empty` returns the value to report for a missing key. An internal handle needs no bound methods.
+   * An internal handle needs no bound methods.
    * @param {Transport} transport
    * @param {string} type
    * @param {string} key
-   * @param {() => unknown} empty
    */
-  constructor(transport, type, key, empty, isInternal = false) {
+  constructor(transport, type, key, isInternal = false) {
     this.type = type;
     this.key = key;
     this.#transport = transport;
     this.#path = `/v1/data/${type}/${segment(key)}`;
-    this.#empty = empty;
     if (!isInternal) bindMethods(this);
   }
 
@@ -183,11 +178,20 @@ class Handle {
   }
 
   #value(/** @type {ValueBody | undefined} */ json) {
-    return json?.value ?? this.#empty();
+    return json?.value ?? this._empty();
+  }
+
+  /** @returns {unknown} The value of a missing key. */
+  _empty() {
+    return this.type === "mvregister" ? [] : null;
   }
 }
 
 export class GrowingCounter extends Handle {
+  _empty() {
+    return 0;
+  }
+
   increment(/** @type {Numeric | undefined} */ amount, /** @type {UpdateOptions | undefined} */ options) {
     return this._write("increment", amount === undefined ? 1 : amount, options);
   }
@@ -207,6 +211,10 @@ export class BoundedCounter extends Counter {
 
 /** A set, map or pair. These reads work on values of any size. */
 class Collection extends Handle {
+  _empty() {
+    return this instanceof GrowingSet ? [] : {};
+  }
+
   async size(/** @type {Options | undefined} */ options) {
     return (await this._ask({ size: true }, options)).json.size;
   }
@@ -269,6 +277,10 @@ export class Register extends Handle {
 }
 
 export class Flag extends Handle {
+  _empty() {
+    return false;
+  }
+
   enable(/** @type {UpdateOptions | undefined} */ options) {
     return this._write("enable", true, options);
   }
@@ -362,9 +374,4 @@ export function rankedName(name) {
 /** @param {{rank: number | null, score: unknown, of: number}} body */
 export function toStanding({ rank, score, of }) {
   return rank === null ? null : { rank, score, of };
-}
-
-/** @returns {value is Record<string, any>} */
-export function isObject(/** @type {unknown} */ value) {
-  return typeof value === "object" && Object.prototype.toString.call(value) === "[object Object]";
 }

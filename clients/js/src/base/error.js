@@ -45,6 +45,14 @@ export function isControlFlow(/** @type {any} */ thrown) {
   return typeof thrown?.digest === "string" || Boolean(thrown?.$$typeof) || String(thrown?.code).startsWith("NEXT_");
 }
 
+/** Returns a handler that rethrows every error but those with these codes. */
+export function ignoring(/** @type {string[]} */ ...codes) {
+  return (/** @type {any} */ error) => {
+    if (!codes.includes(error.code)) throw error;
+    return undefined;
+  };
+}
+
 /** Rejects unknown options, so that a misspelling such as `expires_in` is not silently ignored. */
 export function checkOptions(/** @type {any} */ options, /** @type {string[]} */ names) {
   if (typeof options !== "object" || options === null) throw new TypeError("options must be an object");

@@ -93,22 +93,3 @@ export function sleep(/** @type {number} */ ms, /** @type {AbortSignal | undefin
 export function aborted(/** @type {AbortSignal | undefined} */ signal) {
   return new DayflyError("aborted", "the call was aborted", { cause: signal?.reason });
 }
-
-/**
- * Returns an AbortController, or a substitute for `within` in an embedded engine that has none.
- * @returns {AbortController}
- */
-export function abortController() {
-  if (globalThis.AbortController) return new AbortController();
-  const listeners = new Set();
-  /** @type {any} */
-  const signal = {
-    addEventListener: (/** @type {string} */ _, /** @type {() => void} */ listener) => listeners.add(listener),
-    removeEventListener: (/** @type {string} */ _, /** @type {() => void} */ listener) => listeners.delete(listener),
-  };
-  const abort = () => {
-    signal.aborted = true;
-    listeners.forEach((listener) => listener());
-  };
-  return { signal, abort };
-}

@@ -3,6 +3,7 @@
 
 import { DayflyError } from "../base/error.js";
 import { stringify } from "../base/json.js";
+import { builtinModule } from "../base/platform.js";
 
 /** The size limit of a value. */
 const VALUE_BYTES_MAX = 65_536;
@@ -11,7 +12,8 @@ const BATCH_BYTES = 32 << 10;
 const BATCH_OPERATIONS = 250;
 /** Bounds the time spent on a value that compresses very well. */
 const UNCOMPRESSED_BYTES_MAX = 4 << 20;
-const CHUNK_BYTES = 16 << 10;
+/** An edge runtime has only streams, which cost several times as much. */
+const zlib = builtinModule("zlib");
 
 /** @typedef {{key?: string, value?: any, deflated?: string}} Stored `key` is present if the register's name is a hash. */
 
@@ -29,29 +31,20 @@ export async function pack(/** @type {Stored} */ { value, ...rest }) {
   if (json.length > UNCOMPRESSED_BYTES_MAX) throw tooLarge();
   // Base 64 takes four characters for three bytes.
   const bytesMax = Math.floor((VALUE_BYTES_MAX - byteLength({ ...rest, deflated: "" })) / 4) * 3;
-  const deflated = await new Blob(await deflate(json, bytesMax)).bytes();
+  const deflated = await deflate(json, bytesMax).catch(() => undefined);
+  if (!deflated || deflated.length > bytesMax) throw tooLarge();
   return { ...rest, deflated: deflated.toBase64() };
 }
 
-/** Rejects as soon as the output exceeds the limit, without compressing the remaining input. */
-async function deflate(/** @type {Uint8Array<ArrayBuffer>} */ input, /** @type {number} */ bytesMax) {
-  const { readable, writable } = new CompressionStream("deflate");
-  const [reader, writer] = [readable.getReader(), writable.getWriter()];
-  const feed = async () => {
-    for (let at = 0; at < input.length; at += CHUNK_BYTES) await writer.write(input.subarray(at, at + CHUNK_BYTES));
-    await writer.close();
-  };
-  // A write fails only if the reader was cancelled, or fails too.
-  feed().catch(() => {});
-  const chunks = [];
-  for (let total = 0, read = await reader.read(); !read.done; read = await reader.read()) {
-    if ((total += read.value.length) > bytesMax) {
-      await reader.cancel();
-      throw tooLarge();
-    }
-    chunks.push(read.value);
-  }
-  return chunks;
+/** @returns {Promise<Uint8Array>} May reject early if the result would exceed the limit. */
+async function deflate(/** @type {Uint8Array<ArrayBuffer>} */ bytes, /** @type {number} */ maxOutputLength) {
+  if (zlib) return zlib.deflateSync(bytes, { maxOutputLength });
+  // Spin's engine lacks `Response.bytes`.
+  return new Uint8Array(await transform(bytes, new CompressionStream("deflate")).arrayBuffer());
+}
+
+function transform(/** @type {Uint8Array<ArrayBuffer>} */ bytes, /** @type {GenericTransformStream} */ stream) {
+  return new Response(new Blob([bytes]).stream().pipeThrough(stream));
 }
 
 function tooLarge() {
@@ -62,7 +55,7 @@ function tooLarge() {
 export async function unpack(/** @type {Stored | null | undefined} */ stored) {
   if (stored?.deflated === undefined) return stored?.value;
   const bytes = Uint8Array.fromBase64(stored.deflated);
-  return new Response(new Blob([bytes]).stream().pipeThrough(new DecompressionStream("deflate"))).json();
+  return zlib ? JSON.parse(zlib.inflateSync(bytes)) : transform(bytes, new DecompressionStream("deflate")).json();
 }
 
 /**

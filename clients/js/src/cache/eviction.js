@@ -5,6 +5,7 @@
 // entries. Small ones may take that percentage of the room that other data leaves, and are evicted
 // last.
 
+import { ignoring } from "../base/error.js";
 import { asStep, IMMEDIATE } from "../calls/claims.js";
 import { bestEffort, STORE_PERCENT, urgent } from "../calls/policy.js";
 import { inBatches } from "./cache-entries.js";
@@ -39,6 +40,8 @@ const UNMEASURED_BYTES = 4 << 20;
 /** After a listing that found nothing to evict, the next one waits this many times as long. */
 const PAUSE_FACTOR = 50;
 const PAUSE_MIN_MS = 1000;
+
+const ignoreForbidden = ignoring("forbidden");
 
 /** The state that all caches of one client share. */
 class Caches {
@@ -260,11 +263,6 @@ function fullness(/** @type {Promise<unknown>} */ write) {
     () => undefined,
     (error) => (error.code === "store_full" ? /** @type {Error} */ (error) : Promise.reject(error)),
   );
-}
-
-function ignoreForbidden(/** @type {any} */ error) {
-  if (error.code !== "forbidden") throw error;
-  return undefined;
 }
 
 /** Sizes count in powers of two, so that the deadline decides among similar entries. */

@@ -19,26 +19,8 @@ export const COUNT = "count";
 /** The mode of a bounded counter's decrement, which may have to wait for a counter lease. */
 export const TAKE = "take";
 
-/** The key of an internal method of the client; see `inOrder`. */
-export const IN_ORDER = Symbol.for("dayfly.inOrder");
 /** @type {Turn} That of a task that has not waited. */
 export const IMMEDIATE = { queuedMs: 0 };
-
-/**
- * Runs a task of several calls as one call on the claimed keys. Each of them needs the options from
- * `asStep`, or it would wait for the task itself.
- * @template T
- * @param {object} db
- * @param {Claim[]} claims
- * @param {import("./policy.js").Options} options The deadline and signal of the wait.
- * @param {(turn: Turn) => Promise<T>} task
- * @param {boolean} startsAtOnce For a task that takes effect with its first call. That call then
- *   does the waiting, and may share a group with earlier and later calls.
- * @returns {Promise<T>}
- */
-export function inOrder(db, claims, options, task, startsAtOnce = false) {
-  return Reflect.get(db, IN_ORDER)(claims, options, task, startsAtOnce);
-}
 
 /**
  * Returns the options of a call that is part of a task.

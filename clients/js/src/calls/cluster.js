@@ -62,7 +62,6 @@ export class Cluster {
    */
   current = 0;
   order = new Order();
-  #outages;
 
   constructor(/** @type {string | URL | readonly (string | URL)[]} */ urls, /** @type {ClientOptions} */ options) {
     this.urls = [urls].flat().map(baseUrl);
@@ -74,12 +73,8 @@ export class Cluster {
     this.local = options[LOCAL];
     this.session.import(options.session || "");
     this.losses = new LossDetector(this.urls, this.session, options.lossTimeoutMs);
-    this.#outages = new OutageDetector(this.urls);
+    this.outages = new OutageDetector(this.urls);
     this.exchanges = new Exchanges(options, (dispatch, result) => this.#record(dispatch, result));
-  }
-
-  get hasOutage() {
-    return this.#outages.isKnown;
   }
 
   /** @returns {Limits} */
@@ -167,14 +162,14 @@ export class Cluster {
 
   /** @type {(dispatch: import("../wire/group.js").Dispatch, result: Result) => Result} */
   #record({ url, began }, result) {
-    if (!this.local) this.#outages.record(url, began, result.error);
+    if (!this.local) this.outages.record(url, began, result.error);
     return result;
   }
 
   async failUnlessRecovered() {
     const probeAll = () => Promise.all(this.urls.map((url) => this.#checkHealth(url, PROBE_TIMEOUT_MS)));
-    if (await this.#outages.hasEnded(probeAll)) return;
-    const cause = this.#outages.error;
+    if (await this.outages.hasEnded(probeAll)) return;
+    const cause = this.outages.error;
     throw new DayflyError("unreachable", `no replica is responding, so nothing was sent (${cause?.message})`, {
       cause,
     });

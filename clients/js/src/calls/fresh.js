@@ -2,8 +2,6 @@
 
 import { DayflyError } from "../base/error.js";
 
-/** The key of an internal property with the client's option `fresh`. */
-export const FRESH = Symbol.for("dayfly.fresh");
 export const FRESH_HEADER = "dayfly-fresh";
 const DATA_PATH = /^\/v1\/(data|read|keys|views\/)/;
 

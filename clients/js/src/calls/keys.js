@@ -32,7 +32,7 @@ function randomId() {
   // Processes that were restored from one snapshot may get the same random numbers.
   words[0] ^= Date.now();
   words[1] ^= performance.now() * 1e6;
-  return Array.from(words, (word) => word.toString(16).padStart(8, "0")).join("");
+  return btoa(String.fromCharCode(...new Uint8Array(words.buffer))).replace(/\W/g, "_");
 }
 
 /** Marks a retry, so that a replica first looks for the earlier attempt, and keeps the key for longer. */

@@ -1,6 +1,6 @@
 // Keeps a read from waiting for earlier writes that a broker outage holds up.
 
-import { abortController, timing } from "../base/time.js";
+import { timing } from "../base/time.js";
 import { FRESH_HEADER } from "./fresh.js";
 
 /**
@@ -26,7 +26,7 @@ export function passInOutage(cluster, read, ordered) {
     /** @type {AbortController | undefined} */
     let checking;
     const check = async () => {
-      const { signal } = (checking = abortController());
+      const { signal } = (checking = new AbortController());
       const result = await readInOutage(cluster, read, signal).catch(() => undefined);
       read.hasPassed = result !== undefined;
       if (result) resolve(result);

@@ -23,9 +23,6 @@ export const TURN = Symbol.for("dayfly.turn");
 /** The key of an internal option with which an unawaited write waits briefly for others. */
 export const LINGERS = Symbol.for("dayfly.lingers");
 
-/** The key of an internal property of the client, which says whether a call may outlast a page. */
-export const KEEPS_RUNNING = Symbol.for("dayfly.keepsRunning");
-
 /**
  * @typedef {import("../../index.js").ReadOptions & import("../../index.js").WriteOptions & import("../../index.js").WatchOptions & {
  *   [URGENT]?: boolean,
@@ -43,7 +40,7 @@ export const URGENT_DEADLINE_MS = 1800;
 /** How much longer such a call may wait at a responsive replica for a slow broker. */
 export const SLOW_BROKER_MS = 11_000;
 
-/** @returns {import("../../index.js").CallOptions} */
+/** @returns {Options} */
 export function urgent(/** @type {import("../../index.js").CallOptions} */ options = {}) {
   return Object.assign({ [URGENT]: true }, options);
 }
@@ -61,11 +58,4 @@ export function bestEffort(/** @type {import("../../index.js").ReadOptions} */ o
  */
 export function confirmed(outage, options) {
   return Object.assign(outage === "accept" ? bestEffort(options) : urgent(options), { [OUTAGE]: outage });
-}
-
-/** Returns the options for a read that belongs to a write with these options. */
-export function forRead(/** @type {import("../../index.js").WriteOptions} */ options) {
-  const read = { ...options };
-  delete read.confirm;
-  return read;
 }

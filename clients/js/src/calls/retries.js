@@ -125,23 +125,29 @@ export class Retries {
     const mayFollow = cluster.exchanges.mayGroup(call);
     const authorizing = mayFollow ? this.#authorize() : undefined;
     if (authorizing) await authorizing;
+    // The earlier calls may be waiting for a slow broker, and this call must then have time left.
+    const latest = Math.min(this.#end + (this.#awaitsSlowBroker() ? SLOW_BROKER_MS : 0), this.#functionEnd);
+    const begin = () => {
+      this.#end = Math.min(latest, timing.now() + this.#limits.deadlineMs);
+      // They may also have failed over.
+      if (!this.#error) this.#index = cluster.current;
+    };
     while (call.ticket?.isBlocked) {
       /** @type {{attempt?: Attempt, sending?: Promise<Result | undefined>}} */
       const following = {};
       const follow = (/** @type {object} */ group) => {
-        this.#index = cluster.current;
+        begin();
         following.attempt = this.#prepare();
         following.sending = cluster.exchanges.follow(group, following.attempt);
         return following.sending !== undefined;
       };
-      await call.ticket.wait(this.#leftMs(), this.#options.signal, mayFollow ? follow : undefined);
+      await call.ticket.wait(latest - timing.now(), this.#options.signal, mayFollow ? follow : undefined);
       const [attempt, result] = [following.attempt, await following.sending];
       if (!attempt || !result) continue;
       call.mayGroup = false;
       return { attempt, result };
     }
-    // The earlier calls may have failed over.
-    if (!this.#error) this.#index = cluster.current;
+    begin();
     return undefined;
   }
 
@@ -177,7 +183,8 @@ export class Retries {
 
   /** @returns {Result} */
   #checkFreshness(/** @type {Result} */ result) {
-    if (result.error || this.#call.outage !== "fail" || result.headers.get(FRESH_HEADER) !== "false") return result;
+    const { outage, write } = this.#call;
+    if (result.error || write || outage !== "fail" || result.headers.get(FRESH_HEADER) !== "false") return result;
     return { error: new DayflyError("no_replica", NOT_FRESH, { status: 503 }), retry: true };
   }
 
@@ -378,6 +385,12 @@ export class Retries {
     onRetry?.(error);
   }
 
+  #awaitsSlowBroker() {
+    const { isUrgent, outage, headers } = this.#call;
+    const hasOwnDeadline = (this.#options.deadlineMs ?? this.#cluster.options.deadlineMs) !== undefined;
+    return isUrgent && !hasOwnDeadline && (outage || headers.get(FRESH_HEADER) === "best-effort");
+  }
+
   /**
    * Allows one long attempt after an urgent call has used up its default deadline at a replica that
    * is running. That replica responds as soon as the broker does, or turns out to be down.
@@ -387,10 +400,8 @@ export class Retries {
     /** @type {Failure} */ result,
     /** @type {number} */ index,
   ) {
-    const [cluster, call] = [this.#cluster, this.#call];
-    const hasOwnDeadline = (this.#options.deadlineMs ?? cluster.options.deadlineMs) !== undefined;
-    const waitsForBroker = call.isUrgent && (call.outage || call.headers.get(FRESH_HEADER) === "best-effort");
-    if (result.error.code !== "timeout" || hasOwnDeadline || !waitsForBroker || !this.#mayRepeat()) return false;
+    const cluster = this.#cluster;
+    if (result.error.code !== "timeout" || !this.#awaitsSlowBroker() || !this.#mayRepeat()) return false;
     if (!(await cluster.isRunning(url, this.#options.signal))) return false;
     this.#index = cluster.current = index;
     this.#limits.timeoutMs = cluster.options.timeoutMs ?? SLOW_BROKER_MS;

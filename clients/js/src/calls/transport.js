@@ -52,83 +52,68 @@ export class Transport {
   /** @type {import("../wire/local.js").Local | undefined} */
   #local;
   #options;
-  #cluster;
   #keys = new KeySource();
-  /** @type {DayflyError | undefined} Lost writes that only a watch has noticed. */
-  #unreportedLoss;
+  /** @type {DayflyError | undefined} Lost writes that only a watch has noticed, which the next call reports. */
+  unreportedLoss;
 
   constructor(/** @type {string | URL | readonly (string | URL)[]} */ urls, /** @type {ClientOptions} */ options) {
-    this.#cluster = new Cluster(urls, options);
+    this.cluster = new Cluster(urls, options);
     checkFresh(options.fresh);
     this.#options = options;
     this.#local = options[LOCAL];
-    this.session = this.#cluster.session;
+    this.session = this.cluster.session;
     // Further clients of the replica are internal, and only read.
-    if (this.#local) this.#local.whenIdle ??= () => this.#cluster.order.whenIdle();
-    this.feeds = createFeeds(this, this.#local);
+    if (this.#local) this.#local.whenIdle ??= () => this.cluster.order.whenIdle();
+    this.feeds = createFeeds(this);
   }
 
   parse(/** @type {string} */ text) {
     return parse(text, this.#options);
   }
 
-  get isLocal() {
-    return this.#local !== undefined;
-  }
-
   forgetToken() {
-    this.#cluster.tokenCache?.forget();
+    this.cluster.tokenCache?.forget();
     this.feeds.restart();
     for (const observe of this.tokenObservers) observe();
   }
 
-  /** Renews a cached token before its next use. */
-  doubtToken() {
-    this.#cluster.tokenCache?.doubt();
-  }
-
   /** Reads a key from the replica in this process, or returns undefined if `send` is needed. */
   readLocally(/** @type {string} */ path, /** @type {string} */ key) {
-    if (!this.#local || this.#options.fresh || this.#cluster.order.has(key)) return undefined;
-    return this.#local.cached(path, this.#cluster.sessionToken({}), this);
+    if (!this.#local || this.#options.fresh || this.cluster.order.has(key)) return undefined;
+    return this.#local.cached(path, this.cluster.sessionToken({}), this);
   }
 
   /** Completes the options of a call with the client's. */
   withDefaults(/** @type {Options} */ options) {
-    return { ...options, ...this.#cluster.limits(options) };
-  }
-
-  reportToNextCall(/** @type {DayflyError} */ loss) {
-    this.#unreportedLoss = loss;
+    return { ...options, ...this.cluster.limits(options) };
   }
 
   /** Watches would only pass the report on, and urgent calls go on without lost writes anyway. */
   #throwUnreportedLoss(/** @type {ApiRequest} */ { stream, poll, admin }, /** @type {Options} */ options) {
-    const loss = this.#unreportedLoss;
+    const loss = this.unreportedLoss;
     if (!loss || stream || poll || admin || options[URGENT]) return;
-    this.#unreportedLoss = undefined;
+    this.unreportedLoss = undefined;
     throw loss;
   }
 
-  leave(/** @type {number} */ index) {
-    this.#cluster.leave(index);
-  }
-
   /**
-   * See `inOrder` in claims.js.
+   * Runs a task of several calls as one call on the claimed keys. Each of them needs the options
+   * from `asStep`, or it would wait for the task itself.
    * @template T
    * @param {Claim[]} claims
-   * @param {Options} options
+   * @param {Options} options The deadline and signal of the wait.
    * @param {(turn: import("./claims.js").Turn) => Promise<T>} task
+   * @param {boolean} startsAtOnce For a task that takes effect with its first call. That call then
+   *   does the waiting, and may share a group with earlier and later calls.
    */
   async inOrder(claims, options, task, startsAtOnce = false) {
-    const { order } = this.#cluster;
+    const { order } = this.cluster;
     const ticket = order.enter(claims);
     try {
       if (!ticket.isBlocked) return await task(IMMEDIATE);
       if (startsAtOnce) return await task({ queuedMs: 0, ticket });
       const began = timing.now();
-      const limitMs = Math.min(this.#cluster.limits(options).deadlineMs, this.#local?.timeLeftMs() ?? Infinity);
+      const limitMs = Math.min(this.cluster.limits(options).deadlineMs, this.#local?.timeLeftMs() ?? Infinity);
       await ticket.wait(limitMs, options.signal);
       return await task({ queuedMs: timing.now() - began });
     } finally {
@@ -142,7 +127,7 @@ export class Transport {
     const fresh = freshHeader(request, options.fresh ?? this.#options.fresh);
     if (request.write) this.#checkWriteOptions(options);
     this.#throwUnreportedLoss(request, options);
-    const { order } = this.#cluster;
+    const { order } = this.cluster;
     const turn = options[TURN];
     const entered = request.claims && !turn ? order.enter(request.claims) : undefined;
     const ticket = entered ?? turn?.ticket;
@@ -152,20 +137,20 @@ export class Transport {
     try {
       if (this.#local && !fresh && isPlainRead(request) && !options.signal?.aborted && !ticket?.isBlocked) {
         // A read that succeeds at once needs no timeout or retry state.
-        const token = this.#cluster.sessionToken(request);
+        const token = this.cluster.sessionToken(request);
         const result = this.#localResult(await this.#local.read(request.method ?? "GET", request.path, body, token));
         if (result) return result;
       }
-      if (options[URGENT] && this.#cluster.hasOutage) await this.#cluster.failUnlessRecovered();
+      if (options[URGENT] && this.cluster.outages.isKnown) await this.cluster.failUnlessRecovered();
       const wantsKey =
         request.write && (options.idempotencyKey ?? null) === null && this.#options.idempotency !== false;
       const own = wantsKey ? this.#keys.take() : undefined;
       call = this.#toCall(request, body, options, ticket);
       if (request.write) addWriteHeaders(call.headers, options, own?.key);
       if (fresh) call.headers.set(FRESH_HEADER, fresh);
-      const mayPass = call.isQueued && !call.write && fresh !== "true";
-      const sending = new Retries(this.#cluster, call, options).run();
-      const response = await (mayPass ? passInOutage(this.#cluster, call, sending) : sending);
+      const mayPass = call.isQueued && !call.write && !call.isUrgent && fresh !== "true";
+      const sending = new Retries(this.cluster, call, options).run();
+      const response = await (mayPass ? passInOutage(this.cluster, call, sending) : sending);
       if (!call.headers.has("dayfly-retry")) own?.release();
       call = undefined;
       if (request.readRest && response.json?.next) await request.readRest(response.json);
@@ -194,7 +179,7 @@ export class Transport {
    */
   #toCall(request, body, options, ticket) {
     const { method = "GET", path, write, stream, until, admin, poll, isResumed, prefer } = request;
-    const headers = this.#cluster.headers(request.headers);
+    const headers = this.cluster.headers(request.headers);
     if (body !== undefined) headers.set("content-type", "application/json");
     return {
       method,
@@ -278,7 +263,7 @@ export function query(/** @type {Query} */ parameters) {
 
 /** Encodes the name of a key, view or trigger as a URL path segment. */
 export function segment(/** @type {string} */ name) {
-  if (typeof name !== "string" || name === "" || /[\ud800-\udfff]/u.test(name)) {
+  if (typeof name !== "string" || name === "" || !name.isWellFormed()) {
     throw new TypeError("a name must be a non-empty string of well-formed Unicode");
   }
   return encodeURIComponent(name);

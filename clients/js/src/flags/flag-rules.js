@@ -1,6 +1,6 @@
 // Evaluates a stored feature flag. tests/fixtures/flags.json keeps both clients in agreement.
 
-import { isObject } from "../api/handles.js";
+import { isObject } from "../base/json.js";
 import { sha256 } from "../base/sha256.js";
 
 /** The data types that can hold a flag. If a name exists with several, the first one wins. */

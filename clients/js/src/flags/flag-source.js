@@ -1,7 +1,7 @@
 // Supplies a provider's flags: from a watch, from a read, or else their last known definitions. The
 // Python client has the same rules in `_flag_source.py`.
 
-import { ON_WRITE, WITHOUT_SESSION } from "../api/database.js";
+import { internals } from "../api/internals.js";
 import { DayflyError, isControlFlow } from "../base/error.js";
 import { stringify } from "../base/json.js";
 import { sleep } from "../base/time.js";
@@ -62,7 +62,7 @@ export class FlagSource {
   async start(/** @type {boolean} */ mayServeWatch) {
     this.stop();
     const { signal } = (this.#stop = new AbortController());
-    if (mayServeWatch) Reflect.get(this.#db, ON_WRITE)(this.#prefix, () => (this.#verified = new Set()), signal);
+    if (mayServeWatch) internals(this.#db).transport.writeObservers.add(this.#noteWrite);
     const failure = await this.#list(signal).then(
       (entries) => void (this.#listed = this.#texts(entries)),
       (error) => (signal.aborted ? undefined : error),
@@ -90,7 +90,13 @@ export class FlagSource {
   stop() {
     this.#stop?.abort();
     this.#isLive = false;
+    internals(this.#db).transport.writeObservers.delete(this.#noteWrite);
   }
+
+  #noteWrite = (/** @type {string} */ path, /** @type {string} */ body) => {
+    const [inPath, inBody] = [encodeURIComponent(this.#prefix), JSON.stringify(this.#prefix).slice(1, -1)];
+    if (path.includes(inPath) || body.includes(inBody)) this.#verified = new Set();
+  };
 
   /** Returns a flag's values by their type as JSON text, which is undefined if it does not exist. */
   async get(/** @type {string} */ name) {
@@ -170,15 +176,12 @@ export class FlagSource {
 
   /** A loss is reported once per session, and the application must be the one to see it. */
   #sessionless() {
-    return /** @type {import("../../index.js").Dayfly} */ (Reflect.get(this.#db, WITHOUT_SESSION)?.() ?? this.#db);
+    return internals(this.#db).withoutSession();
   }
 
-  async #list(/** @type {AbortSignal} */ signal) {
-    const entries = [];
-    const filter = { prefix: this.#prefix, limit: PAGE_SIZE };
+  #list(/** @type {AbortSignal} */ signal) {
     const options = urgent({ signal, deadlineMs: this.#read.deadlineMs });
-    for await (const entry of this.#sessionless().list(filter, options)) entries.push(entry);
-    return entries;
+    return Array.fromAsync(this.#sessionless().list({ prefix: this.#prefix }, options));
   }
 
   #update(/** @type {number} */ request, /** @type {import("../../index.js").Entry[]} */ entries) {

@@ -4,10 +4,9 @@ import { keyFor } from "../base/bounds.js";
 import { checkOptions, checkStore } from "../base/error.js";
 import { asStep, COUNT, READ } from "../calls/claims.js";
 import { bestEffort, urgent } from "../calls/policy.js";
-import { HoldingWindow } from "./held-hits.js";
-import { OwnHits } from "./own-hits.js";
-import { claimScope } from "./scopes.js";
-import { FixedWindow, total } from "./windows.js";
+import { FixedCounts } from "./counts.js";
+import { claimScope, remember } from "./tables.js";
+import { total, Window } from "./window.js";
 
 const DEFAULT_PREFIX = "rate-limit/";
 /** A refund must follow the earlier hits, but need not wait for other refunds. */
@@ -24,14 +23,15 @@ const COLLISION =
 export function rateLimitStore(db, options = {}) {
   checkOptions(options, ["prefix", "deadlineMs"]);
   const { deadlineMs } = options;
-  const [read, write] = [asStep(urgent({ deadlineMs })), asStep(bestEffort({ deadlineMs }))];
+  const [read, write] = [urgent({ deadlineMs }), bestEffort({ deadlineMs })];
   let { prefix = DEFAULT_PREFIX } = options;
   checkStore(db, prefix);
   let [windowMs, problem] = [0, "pass the store to rateLimit() first, with a windowMs above 0"];
-  const ownHits = new OwnHits();
+  /** @type {Map<string, import("./window.js").Slot>} The store's hits that it can refund without a read. */
+  const ownHits = new Map();
   const windowOf = (/** @type {string} */ id) => {
     if (!(windowMs > 0)) throw new TypeError(problem);
-    return new HoldingWindow(db, new FixedWindow(db, keyFor(prefix, id), windowMs));
+    return new Window(db, new FixedCounts(db, keyFor(prefix, id), windowMs));
   };
   return {
     get prefix() {
@@ -52,33 +52,36 @@ export function rateLimitStore(db, options = {}) {
     },
     async get(id) {
       const window = windowOf(id);
-      const slots = await window.asOneCall(READ, read, (step) => window.read(step));
+      const slots = await window.inOrder(READ, read, (turn) => window.read(asStep(read, turn)));
       return slots.length > 0 ? toHits(slots) : undefined;
     },
     async increment(id) {
       const window = windowOf(id);
-      const own = ownHits.of(window.key);
-      const { slots, endsAt } = await window.asOneCall(COUNT, write, (step) => window.add(1, step));
-      own.add(endsAt);
+      // A reset from now on must also forget this hit.
+      const own = ownHits.get(window.key) ?? remember(ownHits, window.key, { count: 0, endsAt: 0 });
+      const { slots, endsAt } = await window.inOrder(COUNT, write, (turn) => window.add(1, asStep(write, turn)));
+      Object.assign(own, { count: endsAt === own.endsAt ? own.count + 1 : 1, endsAt });
       return toHits(slots);
     },
     async decrement(id) {
       const window = windowOf(id);
-      const endsAt = ownHits.of(window.key).take();
-      if (endsAt !== undefined) return window.asOneCall(REFUND, write, (step) => window.refund(1, endsAt, step));
-      await window.inOrder(REFUND, read, async (turn) => {
-        const [slot] = await window.read(asStep(read, turn));
+      const own = ownHits.get(window.key);
+      const isOwn = own !== undefined && own.count > 0 && own.endsAt > Date.now();
+      if (isOwn) own.count--;
+      const refund = async (/** @type {import("../calls/claims.js").Turn} */ turn) => {
+        const [slot] = isOwn ? [own] : await window.read(asStep(read, turn));
         if (slot) await window.refund(1, slot.endsAt, asStep(write, turn));
-      });
+      };
+      await window.inOrder(REFUND, write, refund, isOwn);
     },
     async resetKey(id) {
       const window = windowOf(id);
-      ownHits.forget(window.key);
+      ownHits.delete(window.key);
       await window.delete(write);
     },
     async resetAll() {
       for await (const { key } of db.list({ prefix, type: "pncounter" })) {
-        ownHits.forget(key);
+        ownHits.delete(key);
         await db.pncounter(key).delete();
       }
     },
@@ -89,6 +92,6 @@ function defaultScope(/** @type {{windowMs: number, limit?: unknown}} */ { windo
   return `${DEFAULT_PREFIX}${typeof limit === "number" ? limit : "some"}-per-${windowMs}ms/`;
 }
 
-function toHits(/** @type {import("./windows.js").Slot[]} */ slots) {
+function toHits(/** @type {import("./window.js").Slot[]} */ slots) {
   return { totalHits: total(slots), resetTime: new Date(slots[slots.length - 1].endsAt) };
 }

@@ -1,14 +1,15 @@
 // Maps the session objects of express-session, with their cookies, to stored sessions.
 
 import { TTL_MAX_MS, ttlSeconds } from "../base/bounds.js";
+import { ignoring } from "../base/error.js";
 import { timing } from "../base/time.js";
 import { READ } from "../calls/claims.js";
-import { ignoreBusy } from "../limits/held-hits.js";
 import { RENEWAL_GAP_MS } from "./recent-renewals.js";
 import { StoredSessions } from "./stored-sessions.js";
 
 /**
  * @typedef {{cookie?: {originalMaxAge?: unknown, expires?: Date | string | null}}} SessionData
+ * @typedef {import("../calls/claims.js").Turn} Turn
  *
  * @typedef {object} Snapshot What a session object held when it was generated, loaded or saved.
  * @property {string} id
@@ -74,11 +75,11 @@ export class ExpressSessions {
   }
 
   get(/** @type {string} */ id) {
-    return this.#stored.inOrder(id, READ, () => this.#load(id));
+    return this.#stored.inOrder(id, READ, (turn) => this.#load(id, turn));
   }
 
-  async #load(/** @type {string} */ id) {
-    const stored = await this.#stored.load(id);
+  async #load(/** @type {string} */ id, /** @type {Turn} */ turn) {
+    const stored = await this.#stored.load(id, turn);
     return stored && this.track(id, parseSession(stored));
   }
 
@@ -86,12 +87,14 @@ export class ExpressSessions {
     if (this.#unavailable.has(session)) throw this.#unavailable.get(session);
     const [text, expiresIn, current] = [JSON.stringify(session), this.#seconds(session), snapshotOf(id, session)];
     if (expiresIn <= 0) return this.destroy(id);
-    const isResave = isUnchanged(this.#snapshotFor(id, session), current) && !this.#saved.has(session);
+    const earlier = this.#saved.has(session) ? undefined : this.#snapshotFor(id, session);
     try {
-      if (isResave) await this.touch(id, session);
+      if (isUnchanged(earlier, current)) await this.touch(id, session);
       else {
         this.#saved.add(session);
-        await this.#stored.inOrder(id, undefined, () => this.#save(session, current, { text, expiresIn }));
+        // With a final snapshot, the save needs no earlier call's result, and no read.
+        const save = (/** @type {Turn} */ turn) => this.#save(session, current, { text, expiresIn }, turn);
+        await this.#stored.inOrder(id, undefined, save, earlier !== undefined);
       }
       this.#rejected.delete(session);
     } catch (error) {
@@ -104,14 +107,15 @@ export class ExpressSessions {
    * @param {SessionData} session
    * @param {Snapshot} current
    * @param {{text: string, expiresIn: number}} content
+   * @param {Turn} turn
    */
-  async #save(session, current, { text, expiresIn }) {
+  async #save(session, current, { text, expiresIn }, turn) {
     const { id } = current;
     const earlier = this.#snapshotFor(id, session);
     // With `resave`, unchanged items must not replace a newer change that this replica lacks.
     if (earlier && isUnchanged(earlier, current)) {
-      if (hasNewCookie(earlier, current)) await this.#saveCookie(id, session);
-      else if (needsRenewal(earlier)) await this.#stored.renew(id, expiresIn);
+      if (hasNewCookie(earlier, current)) await this.#saveCookie(id, session, turn);
+      else if (needsRenewal(earlier)) await this.#stored.renew(id, expiresIn, turn);
       return;
     }
     // Any local copy will do, because a logout that it lacks wins over this save.
@@ -120,7 +124,7 @@ export class ExpressSessions {
     const isFirst = earlier ? earlier.isUnsaved : !isValid;
     const isLogin = earlier?.isLogin ?? isFirst;
     // Nothing is lost with an empty session, so `saveUninitialized` fails no page in an outage.
-    await this.#stored.save(id, { text, expiresIn, isFirst, isLogin: isLogin && current.items !== NO_ITEMS });
+    await this.#stored.save(id, { text, expiresIn, isFirst, isLogin: isLogin && current.items !== NO_ITEMS }, turn);
     this.#snapshots.set(session, { ...current, isLogin, savedAt: timing.now() });
   }
 
@@ -129,20 +133,20 @@ export class ExpressSessions {
     const [earlier, expiresIn] = [this.#snapshotFor(id, session), this.#seconds(session)];
     if (expiresIn <= 0) return this.destroy(id);
     if (earlier && hasNewCookie(earlier, snapshotOf(id, session))) {
-      return this.#stored.inOrder(id, undefined, () => this.#saveCookie(id, session));
+      return this.#stored.inOrder(id, undefined, (turn) => this.#saveCookie(id, session, turn), false);
     }
     if (needsRenewal(earlier)) await this.#stored.touch(id, expiresIn);
   }
 
   /** Later renewals need the new cookie. This loads the items again, since they may have changed. */
-  async #saveCookie(/** @type {string} */ id, /** @type {SessionData} */ session) {
-    const latest = await this.#load(id);
+  async #saveCookie(/** @type {string} */ id, /** @type {SessionData} */ session, /** @type {Turn} */ turn) {
+    const latest = await this.#load(id, turn);
     const text = JSON.stringify({ ...latest, cookie: session.cookie });
-    if (latest) await this.#stored.save(id, { text, expiresIn: this.#seconds(session) }).catch(ignoreBusy);
+    if (latest) await this.#stored.save(id, { text, expiresIn: this.#seconds(session) }).catch(ignoring("busy"));
   }
 
   destroy(/** @type {string} */ id, isLogin = false) {
-    return this.#stored.inOrder(id, undefined, () => this.#stored.destroy(id, isLogin));
+    return this.#stored.destroy(id, isLogin);
   }
 
   async all() {

@@ -1,14 +1,14 @@
 // The keys of login sessions. Python's `_logins.py` has the same layout and rules.
 
-import { checkOptions, checkStore, DayflyError } from "../base/error.js";
+import { internals } from "../api/internals.js";
+import { checkOptions, checkStore, DayflyError, ignoring } from "../base/error.js";
 import { evictingCaches } from "../cache/eviction.js";
-import { asStep, inOrder } from "../calls/claims.js";
+import { asStep } from "../calls/claims.js";
 import { checkFresh } from "../calls/fresh.js";
 import {
   ACCEPT_INCOMPLETE,
   bestEffort,
   confirmed,
-  KEEPS_RUNNING,
   LINGERS,
   OUTAGE,
   SLOW_BROKER_MS,
@@ -16,10 +16,12 @@ import {
   URGENT_DEADLINE_MS,
   WITH_DEADLINES,
 } from "../calls/policy.js";
-import { ignoreBusy } from "../limits/held-hits.js";
 import { RecentRenewals } from "./recent-renewals.js";
 
-/** @typedef {{text: string, expiresAt?: number}} StoredSession */
+/**
+ * @typedef {{text: string, expiresAt?: number}} StoredSession
+ * @typedef {import("../calls/claims.js").Turn} Turn
+ */
 
 const TYPES = /** @type {const} */ (["dwflag", "lwwregister"]);
 const DAY_MS = 86_400_000;
@@ -38,7 +40,7 @@ const UNDECIDED =
  * therefore sees each of them that has succeeded. Only a fresh read can show that there is no
  * session.
  *
- * The methods that take an id must run inside `inOrder`, except for `touch`.
+ * The methods that take an id must run inside `inOrder`, except for `touch` and `destroy`.
  */
 export class StoredSessions {
   #db;
@@ -67,27 +69,32 @@ export class StoredSessions {
     this.#prefix = prefix;
     this.#fresh = fresh;
     this.ttlMs = ttlMs;
-    const call = asStep({ deadlineMs });
+    const call = { deadlineMs };
     this.#calls = {
       // The call in front may be waiting for a slow broker.
       queue: { deadlineMs: deadlineMs ?? URGENT_DEADLINE_MS + SLOW_BROKER_MS },
       read: urgent(call),
       renewal: bestEffort(call),
-      unawaitedRenewal: { ...bestEffort({ deadlineMs }), [LINGERS]: true },
+      unawaitedRenewal: { ...bestEffort(call), [LINGERS]: true },
       login: confirmed(outage === "accept" ? "accept" : "fail", call),
       change: confirmed(outage === "fail" ? "fail" : "accept", call),
     };
   }
 
   /**
-   * Runs a task as one call on a session.
+   * Runs a task as one call on a session. See `Transport.inOrder`.
    * @template T
    * @param {string} id
    * @param {string | undefined} mode
-   * @param {() => Promise<T>} task
+   * @param {(turn: Turn) => Promise<T>} task
    */
-  inOrder(id, mode, task) {
-    return inOrder(this.#db, [{ key: this.#prefix + id, mode }], this.#calls.queue, task);
+  inOrder(id, mode, task, startsAtOnce = true) {
+    return internals(this.#db).transport.inOrder(
+      [{ key: this.#prefix + id, mode }],
+      this.#calls.queue,
+      task,
+      startsAtOnce,
+    );
   }
 
   /**
@@ -96,25 +103,25 @@ export class StoredSessions {
    */
   async touch(/** @type {string} */ id, /** @type {number} */ expiresIn) {
     if (this.#renewals.covers(id, expiresIn)) return;
-    if (!Reflect.get(this.#db, KEEPS_RUNNING)) {
-      return this.inOrder(id, `renew ${Math.round(expiresIn)}`, () => this.renew(id, expiresIn));
+    if (!internals(this.#db).keepsRunning) {
+      return this.inOrder(id, `renew ${Math.round(expiresIn)}`, (turn) => this.renew(id, expiresIn, turn));
     }
     this.#renewals.add(id, expiresIn);
     // After a failure, the session's next request tries again.
-    this.renew(id, expiresIn, this.#calls.unawaitedRenewal).catch(() => this.#renewals.delete(id));
+    this.#renew(id, expiresIn, this.#calls.unawaitedRenewal).catch(() => this.#renewals.delete(id));
   }
 
   /**
    * Returns null if there is no such session, and throws if the replica cannot tell.
    * @returns {Promise<StoredSession | null>}
    */
-  async load(/** @type {string} */ id) {
+  async load(/** @type {string} */ id, /** @type {Turn} */ turn) {
     const handles = TYPES.map((type) => ({ type, key: this.#prefix + id }));
     const needsFresh = this.#fresh === true;
     for (const fresh of /** @type {const} */ ([this.#fresh && "best-effort", "best-effort"])) {
       const options = { ...this.#calls.read, fresh, [WITH_DEADLINES]: true, [OUTAGE]: needsFresh ? "fail" : undefined };
       /** @type {{values: unknown[], deadlines?: (number | undefined)[], isFresh?: boolean}} */
-      const { values, deadlines, isFresh } = await this.#db.read(handles, options);
+      const { values, deadlines, isFresh } = await this.#db.read(handles, asStep(options, turn));
       const [isValid, text] = values;
       if (isValid && typeof text === "string" && (isFresh || !needsFresh)) return { text, expiresAt: deadlines?.[1] };
       if (isValid === false || isFresh) return null;
@@ -124,7 +131,7 @@ export class StoredSessions {
 
   /** Returns true for a valid session, false after a logout, and undefined for an id that this replica lacks. */
   async localValidity(/** @type {string} */ id) {
-    const local = { ...this.#calls.read, fresh: false, [ACCEPT_INCOMPLETE]: true };
+    const local = asStep({ ...this.#calls.read, fresh: false, [ACCEPT_INCOMPLETE]: true });
     const flag = await this.#db.dwflag(this.#prefix + id).read(local);
     return flag.exists ? flag.value : undefined;
   }
@@ -133,35 +140,44 @@ export class StoredSessions {
    * Stores a session's text. Only the first save may set `isFirst`, which would undo a logout.
    * @param {string} id
    * @param {{text: string, expiresIn: number, isFirst?: boolean, isLogin?: boolean}} save
+   * @param {Turn} [turn]
    */
-  async save(id, { text, expiresIn, isFirst, isLogin }) {
+  async save(id, { text, expiresIn, isFirst, isLogin }, turn) {
     const key = this.#prefix + id;
     this.#renewals.delete(id);
     const flag = { type: "dwflag", key, [isFirst ? "enable" : "expire"]: true, expiresIn };
-    await this.#write([{ type: "lwwregister", key, set: text, expiresIn }, flag], isLogin);
+    await this.#write([{ type: "lwwregister", key, set: text, expiresIn }, flag], isLogin, turn);
   }
 
-  async renew(/** @type {string} */ id, /** @type {number} */ expiresIn, options = this.#calls.renewal) {
+  renew(/** @type {string} */ id, /** @type {number} */ expiresIn, /** @type {Turn} */ turn) {
+    return this.#renew(id, expiresIn, asStep(this.#calls.renewal, turn));
+  }
+
+  /** @type {(id: string, expiresIn: number, options: import("../calls/policy.js").Options) => Promise<void>} */
+  async #renew(id, expiresIn, options) {
     const renewal = /** @type {const} */ ({ key: this.#prefix + id, expire: true, expiresIn });
     const renewals = /** @type {const} */ (["lwwregister", "dwflag"]).map((type) => ({ type, ...renewal }));
     // If the replica has no room for more unconfirmed writes, a later request renews the session.
-    await this.#db.batch(renewals, options).catch(ignoreBusy);
+    await this.#db.batch(renewals, options).catch(ignoring("busy"));
   }
 
-  async destroy(/** @type {string} */ id, isLogin = false) {
+  destroy(/** @type {string} */ id, isLogin = false) {
     const key = this.#prefix + id;
     const data = { type: "lwwregister", key, delete: true };
-    try {
-      await this.#write([data, { type: "dwflag", key, disable: true, expiresIn: LOGOUT_SECONDS }], isLogin);
-    } catch (error) {
-      if (error.code !== "store_full") throw error;
-      // There is no room to record the logout, but a session without a flag is invalid too.
-      await this.#write([data, { type: "dwflag", key, delete: true }], isLogin);
-    }
+    return this.inOrder(id, undefined, async (turn) => {
+      try {
+        await this.#write([data, { type: "dwflag", key, disable: true, expiresIn: LOGOUT_SECONDS }], isLogin, turn);
+      } catch (error) {
+        if (error.code !== "store_full") throw error;
+        // There is no room to record the logout, but a session without a flag is invalid too.
+        await this.#write([data, { type: "dwflag", key, delete: true }], isLogin, turn);
+      }
+    });
   }
 
-  #write(/** @type {any[]} */ operations, isLogin = false) {
-    const options = isLogin ? this.#calls.login : this.#calls.change;
+  /** @type {(operations: any[], isLogin: boolean | undefined, turn: Turn | undefined) => Promise<void>} */
+  #write(operations, isLogin, turn) {
+    const options = asStep(isLogin ? this.#calls.login : this.#calls.change, turn);
     return evictingCaches(this.#db, () => this.#db.batch(operations, options), { deadlineMs: options.deadlineMs });
   }
 

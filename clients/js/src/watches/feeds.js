@@ -6,10 +6,9 @@ import { SingleFeed } from "./single-feed.js";
 
 /**
  * @param {import("../calls/transport.js").Transport} transport
- * @param {import("../wire/local.js").Local} [local]
  */
-export function createFeeds(transport, local) {
-  return isEdgeRuntime() && !local ? new SeparateFeeds(transport) : new Feeds(transport, local);
+export function createFeeds(transport) {
+  return isEdgeRuntime() && !transport.cluster.local ? new SeparateFeeds(transport) : new Feeds(transport);
 }
 
 /** Opens a connection per subscription, which ends with the request that opened it. */
@@ -46,16 +45,10 @@ class Feeds {
   /** @type {SharedFeed[]} */
   #shared = [];
   #canShare = true;
-  /** The streams of a local replica need no connection, so sharing would only delay changes. */
-  #isLocal;
 
-  /**
-   * @param {import("../calls/transport.js").Transport} transport
-   * @param {import("../wire/local.js").Local} [local]
-   */
-  constructor(transport, local) {
+  constructor(/** @type {import("../calls/transport.js").Transport} */ transport) {
     this.#transport = transport;
-    this.#isLocal = local !== undefined;
+    const { local } = transport.cluster;
     if (!local) return;
     // Several clients may share the replica.
     const closeOthers = local.onClose;
@@ -69,7 +62,8 @@ class Feeds {
   }
 
   add(/** @type {Subscription} */ subscription) {
-    if (this.#feeds.size === 0 || !this.#canShare || this.#isLocal) return this.#separate(subscription);
+    // The streams of a local replica need no connection, so sharing would only delay changes.
+    if (this.#feeds.size === 0 || !this.#canShare || this.#transport.cluster.local) return this.#separate(subscription);
     if (this.#shared.length === 0) for (const first of this.#feeds.keys()) this.#share(first);
     this.#share(subscription);
   }

@@ -1,5 +1,5 @@
 import { DayflyError } from "../base/error.js";
-import { abortController, sleep, TIMER_MAX_MS } from "../base/time.js";
+import { sleep, TIMER_MAX_MS } from "../base/time.js";
 import { events } from "./events.js";
 import { SILENCE_MS } from "./subscription.js";
 
@@ -16,10 +16,8 @@ const PATH_BYTES_MAX = 512 * 1024;
 const PACE_MS = 25;
 /** Larger responses lengthen that time, so that a large, busy value cannot saturate a replica. */
 const BYTES_PER_MS = 4096;
-/** After a larger response or event, the feed polls, since only polls are paced. */
+/** After a larger response, the feed keeps polling, since only polls are paced. */
 const EVENT_LENGTH_MAX = 16 << 10;
-/** A new request costs about as much as this many repeated changes, and one more for each watch. */
-const REPEATS_PER_REQUEST = 100;
 /** How often a stream checks that it has started, and that a consumer is waiting. */
 const STREAM_CHECK_MS = 2000;
 /** Responses of servers and gateways without the route. Unknown routes need the admin right. */
@@ -93,7 +91,7 @@ export class SharedFeed {
     // The caller may be about to add more watches.
     await Promise.resolve();
     while (this.#isAwaited()) {
-      const [stop, began] = [abortController(), performance.now()];
+      const [stop, began] = [new AbortController(), performance.now()];
       try {
         const { bytes, hasChanges } = await this.#exchange([...this.#members], stop);
         const pauseMs = began + PACE_MS + bytes / BYTES_PER_MS - performance.now();
@@ -148,7 +146,7 @@ export class SharedFeed {
 
   /** Reads one event stream. The poll that follows it reports any error, and fails over. */
   async #stream(/** @type {Subscription[]} */ members) {
-    const [stop, began] = [abortController(), performance.now()];
+    const [stop, began] = [new AbortController(), performance.now()];
     this.#poll = { stop, holdSeconds: Infinity, limitMs: Infinity };
     let hasStarted = false;
     const check = setInterval(() => {
@@ -161,12 +159,18 @@ export class SharedFeed {
       const [body, headers] = [this.#body(members), { accept: "text/event-stream" }];
       const request = { method: "POST", path: "/v1/watch", body, headers, stream: true, admin: true };
       const { stream, index = 0 } = await this.#transport.send(request, { signal: stop.signal, onRetry: rethrow });
-      const progress = new StreamProgress(members.length);
-      for await (const { data } of events(stream, SILENCE_MS, stop.signal, () => this.#transport.leave(index))) {
+      let listed = new Set();
+      for await (const { data } of events(stream, SILENCE_MS, stop.signal, () =>
+        this.#transport.cluster.leave(index),
+      )) {
         hasStarted = true;
         const event = this.#transport.parse(data);
         this.#deliver(members, event);
-        if (!progress.continuesAfter(event) || data.length >= EVENT_LENGTH_MAX) return;
+        // Each event has all changes since the request. A watch that is no longer listed has returned
+        // to the value that it had then, which only a new request delivers.
+        const earlier = listed;
+        listed = new Set(event.changes.map((/** @type {Change} */ { index }) => index));
+        if (event.more || !earlier.isSubsetOf(listed)) return;
       }
     } catch {
       // For example, a server without such streams has sent an ordinary response.
@@ -183,7 +187,7 @@ export class SharedFeed {
       const member = members[index];
       if (!this.#members.delete(member)) continue;
       this.#members.add(member);
-      if (status === 403) this.#transport.doubtToken();
+      if (status === 403) this.#transport.cluster.tokenCache?.doubt();
       if (status === 200) member.deliver(etag, body);
       else member.fail(new DayflyError(body.error.code, body.error.message, { status }));
     }
@@ -220,27 +224,6 @@ export class SharedFeed {
   #stopDeadline(/** @type {Subscription} */ member) {
     clearTimeout(this.#deadlines.get(member));
     this.#deadlines.delete(member);
-  }
-}
-
-/** Each event has all changes since the stream's request, so it repeats those of earlier events. */
-class StreamProgress {
-  /** @type {Change[]} */
-  #changes = [];
-  #repeatsLeft;
-
-  constructor(/** @type {number} */ watches) {
-    this.#repeatsLeft = REPEATS_PER_REQUEST + watches;
-  }
-
-  /** Returns false if the next changes need a new request, or would be cheaper with one. */
-  continuesAfter(/** @type {{changes: Change[], more?: boolean}} */ { changes, more }) {
-    // A watch that is no longer listed has returned to the value that it had at the request.
-    const listed = new Set(changes.map(({ index }) => index));
-    const hasReverted = this.#changes.some(({ index }) => !listed.has(index));
-    this.#changes = changes;
-    this.#repeatsLeft -= Math.max(0, changes.length - 1);
-    return !more && !hasReverted && this.#repeatsLeft > 0;
   }
 }
 

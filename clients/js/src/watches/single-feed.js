@@ -1,4 +1,4 @@
-import { abortController, sleep } from "../base/time.js";
+import { sleep } from "../base/time.js";
 import { events } from "./events.js";
 
 const RECONNECT_MS = 250;
@@ -7,7 +7,7 @@ const RECONNECT_MS = 250;
 export class SingleFeed {
   #transport;
   #subscription;
-  #stop = abortController();
+  #stop = new AbortController();
 
   /**
    * @param {import("../calls/transport.js").Transport} transport
@@ -38,7 +38,7 @@ export class SingleFeed {
       const headers = { accept: "text/event-stream", "last-event-id": subscription.etag };
       const { stream, index = 0 } = await this.#send({ headers, stream: true, isResumed: subscription.etag !== "" });
       for await (const { id, data } of events(stream, subscription.silenceMs, signal, () =>
-        this.#transport.leave(index),
+        this.#transport.cluster.leave(index),
       )) {
         if (!(await this.#demand())) return;
         subscription.deliver(id, this.#transport.parse(data));

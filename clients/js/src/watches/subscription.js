@@ -1,5 +1,5 @@
 import { DayflyError } from "../base/error.js";
-import { timing } from "../base/time.js";
+import { timedOut, timing } from "../base/time.js";
 
 /**
  * Replicas send a keep-alive every 15 seconds, so a longer silence means that the replica is frozen
@@ -85,9 +85,7 @@ export class Subscription {
     const unreached = new DayflyError("not_yet", "the value did not reach the goal before the deadline", {
       status: 503,
     });
-    this.fail(
-      error ?? (this.isUntil ? unreached : new DayflyError("timeout", `no response within ${this.deadlineMs} ms`)),
-    );
+    this.fail(error ?? (this.isUntil ? unreached : timedOut(this.deadlineMs)));
   }
 
   close() {

@@ -35,12 +35,8 @@ export function watch(transport, path, options, pick) {
   })();
   // A generator queues `return` and `throw` behind a pending `next`, so they end that wait first.
   // The methods are bound, so that they also work on a UI framework's proxy of the generator.
-  const [next, stop, fail] = [
-    generator.next.bind(generator),
-    generator.return.bind(generator),
-    generator.throw.bind(generator),
-  ];
-  generator.next = next;
+  const [stop, fail] = [generator.return.bind(generator), generator.throw.bind(generator)];
+  generator.next = generator.next.bind(generator);
   generator.return = (/** @type {void} */ value) => (close(), stop(value));
   generator.throw = (/** @type {unknown} */ error) => (close(), fail(error));
   /** @type {WatchOrigin} */
@@ -67,7 +63,7 @@ class WatchSource {
     this.#transport = transport;
     this.#options = options;
     this.#subscription = new Subscription(path, options, false);
-    if (!options.whileHidden && !transport.isLocal) this.#page = Reflect.get(globalThis, "document");
+    if (!options.whileHidden && !transport.cluster.local) this.#page = Reflect.get(globalThis, "document");
   }
 
   connect() {
@@ -106,7 +102,7 @@ class WatchSource {
 
   #renew(/** @type {import("../base/error.js").DayflyError} */ loss) {
     const { path, etag, onRetry } = this.#subscription;
-    this.#transport.reportToNextCall(loss);
+    this.#transport.unreportedLoss = loss;
     onRetry?.(loss);
     this.#subscription = Object.assign(new Subscription(path, this.#options, false), { etag });
     this.connect();

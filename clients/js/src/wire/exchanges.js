@@ -177,7 +177,7 @@ function noResponse(/** @type {string} */ url, /** @type {any} */ cause) {
 }
 
 /** Returns whether an error's status concerns the request itself, so that a retry cannot help. */
-export function isRejection(/** @type {number} */ status) {
+function isRejection(/** @type {number} */ status) {
   return (status < 500 || status === 507) && status !== 429 && status !== 408;
 }
 

@@ -1,6 +1,7 @@
 // The request and the response of a group.
 
 import { quote } from "../base/json.js";
+import { FRESH_HEADER } from "../calls/fresh.js";
 import { ownPreferences, sharedPreferences } from "./preferences.js";
 
 /**
@@ -11,7 +12,7 @@ import { ownPreferences, sharedPreferences } from "./preferences.js";
 
 const CALL_HEADERS = ["idempotency-key", "dayfly-retry", "dayfly-observed"];
 /** Headers that may differ within a group. It gets the latest session token, which covers the others. */
-const UNSHARED_HEADERS = new Set([...CALL_HEADERS, "content-type", "dayfly-after", "dayfly-context"]);
+const UNSHARED_HEADERS = new Set([...CALL_HEADERS, "content-type", "dayfly-after", "dayfly-context", FRESH_HEADER]);
 
 /** Returns a text that is equal for calls whose headers allow them to share a request. */
 export function sharedHeaders(/** @type {Call} */ { headers }) {
@@ -28,10 +29,14 @@ export function groupPath(/** @type {boolean} */ hasReads, /** @type {boolean | 
 /** @returns {import("./http.js").Request} */
 export function toRequest(/** @type {Call[]} */ calls, /** @type {number} */ seconds) {
   const last = calls[calls.length - 1];
-  const call = calls.findLast(({ write }) => write) ?? last;
+  const call = calls.find(({ write }) => write) ?? last;
   const headers = new Map([...call.headers, ...last.headers]).set("content-type", "application/json");
   headers.set("prefer", sharedPreferences(call, seconds));
   for (const name of CALL_HEADERS) headers.delete(name);
+  // A group is as fresh as any of its reads.
+  for (const fresh of ["best-effort", "true"]) {
+    if (calls.some((it) => it.headers.get(FRESH_HEADER) === fresh)) headers.set(FRESH_HEADER, fresh);
+  }
   const hasReads = calls.some(({ write }) => !write);
   const path = groupPath(hasReads, call.write);
   return { method: "POST", path, headers, body: `[${calls.map(encode).join()}]`, lane: call.lane };

@@ -11,23 +11,18 @@ import { Group } from "./group.js";
  * @typedef {import("./http.js").Reply} Reply
  */
 
-const CALLS_MAX = 128;
 /** An idle client sends this many at once, so that the server works while it prepares the rest. */
 const FIRST_CALLS_MAX = 32;
-/** The writes of a group must fit in one frame of the default size. */
-const GROUP_LENGTH_MAX = 24_000;
-const CALL_LENGTH_MAX = 8000;
 const LINGER_MS = 20;
 /** Bounds the search for a call's group, for example if each call has another access token. */
 const OPEN_GROUPS_MAX = 16;
 /** How long the calls to a server that lacks the route go alone. */
 const UNSUPPORTED_MS = 60_000;
 
-export function isGroupable(/** @type {Call} */ call) {
-  const { path } = call;
+export function isGroupable(/** @type {Call} */ { path }) {
   // For "'", see `names.js`.
   const isKey = path.startsWith("/v1/data/") && !path.includes("'");
-  return (isKey || path === "/v1/batch" || path === "/v1/read") && lengthOf(call) <= CALL_LENGTH_MAX;
+  return isKey || path === "/v1/batch" || path === "/v1/read";
 }
 
 export class Groups {
@@ -72,12 +67,9 @@ export class Groups {
   #join(/** @type {Group} */ group, /** @type {Dispatch} */ dispatch) {
     const { call } = dispatch;
     const reply = group.add(dispatch);
-    // A frame repeats a key's name for its TTL and its idempotency record.
-    group.length += lengthOf(call) + (call.write ? call.path.length : 0);
     // The calls behind a queued one would have to wait for the response to an eager group.
     const isEager = this.#inFlight === 0 && !this.#isLocal && !call.isQueued && !call.lingers;
-    const isFull = group.members.length >= (isEager ? FIRST_CALLS_MAX : CALLS_MAX) || group.length > GROUP_LENGTH_MAX;
-    if (isFull) this.#close(group);
+    if (isEager && group.members.size >= FIRST_CALLS_MAX) this.#close(group);
     else call.ticket?.join(group);
     return reply;
   }
@@ -120,16 +112,20 @@ export class Groups {
   #close(/** @type {Group} */ group) {
     this.#open = this.#open.filter((open) => open !== group);
     group.hurry = undefined;
-    const members = group.pending();
+    const members = [...group.members];
     if (members.length === 0) return;
     // A lone call continues in its own asynchronous context.
     if (members.length === 1) return members[0].resolve(undefined);
     group.startTimer();
     const calls = members.map(({ dispatch }) => dispatch.call);
     this.track(this.#exchange(group, calls)).then(
-      (replies) => {
+      async (replies) => {
         group.stopTimer();
-        members.forEach((member, index) => member.resolve(replies[index]));
+        for (const [index, member] of members.entries()) {
+          member.resolve(replies[index]);
+          // Otherwise the callers' next calls would seem to be made at once, and take turns.
+          if (member.dispatch.call.isQueued) await undefined;
+        }
       },
       (error) => {
         group.stopTimer();
@@ -154,8 +150,4 @@ export class Groups {
     if (status >= 300 || status === 0) return [];
     throw new DayflyError("bad_answer", `unexpected response to a group of calls: ${status} ${text.slice(0, 200)}`);
   }
-}
-
-function lengthOf(/** @type {Call} */ { path, body = "" }) {
-  return path.length + body.length;
 }

@@ -1,8 +1,7 @@
 // Sends one HTTP request. In Node it uses `node:http`, which costs a fraction of `fetch`.
 
-import { acceptsCacheOption, isFetchUnconfigured } from "../base/platform.js";
+import { acceptsCacheOption, builtinModule, isFetchUnconfigured } from "../base/platform.js";
 import { Connections } from "./connections.js";
-import { decodeBody } from "./content-encoding.js";
 
 /**
  * @typedef {object} Request
@@ -19,6 +18,8 @@ import { decodeBody } from "./content-encoding.js";
  * @typedef {(url: string, init: RequestInit) => Promise<Response>} Fetch
  * @typedef {(url: string, request: Request, cancellation: Cancellation) => Promise<Reply>} Send
  */
+
+const DECOMPRESSORS = new Map(Object.entries({ gzip: "gunzip", deflate: "inflate", br: "brotliDecompress" }));
 
 /** Ends a request that nothing waits for. It is far cheaper than an `AbortController`. */
 export class Cancellation {
@@ -73,9 +74,9 @@ async function sendWithFetch(fetch, url, { method, path, headers, body, stream }
 function sendWithNode(connections, { method, path, headers, body, lane = "read" }, cancellation) {
   return new Promise((resolve, reject) => {
     const fail = (/** @type {Error} */ cause) => reject(new TypeError("the request failed", { cause }));
-    const { http, url } = connections;
+    const [{ http, url }, Buffer] = [connections, Reflect.get(globalThis, "Buffer")];
     // With a string as the body, Node would encode the headers as UTF-8 too, and not as Latin-1.
-    const bytes = body === undefined ? undefined : Reflect.get(globalThis, "Buffer").from(body);
+    const bytes = body === undefined ? undefined : Buffer.from(body);
     const options = {
       host: url.hostname.replace(/^\[|\]$/g, ""),
       port: url.port,
@@ -92,7 +93,12 @@ function sendWithNode(connections, { method, path, headers, body, lane = "read" 
       response.on("end", () => {
         connections.release(socket);
         const head = { status: response.statusCode, headers: new NodeHeaders(response) };
-        decodeBody(chunks, head.headers.get("content-encoding")).then((text) => resolve({ ...head, text }), fail);
+        const content = chunks.length === 1 ? chunks[0] : Buffer.concat(chunks);
+        /** @type {(error: Error | null, bytes: Uint8Array) => void} */
+        const finish = (error, bytes) => (error ? fail(error) : resolve({ ...head, text: bytes.toString() }));
+        const method = content.length > 0 && DECOMPRESSORS.get(response.headers["content-encoding"]);
+        if (method) builtinModule("zlib")[method](content, finish);
+        else finish(null, content);
       });
     });
     cancellation.onCancel = () => request.destroy();
