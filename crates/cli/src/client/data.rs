@@ -145,6 +145,10 @@ pub struct UpdateArgs {
     #[arg(long)]
     text: bool,
 
+    /// Do not print the new value, which is slow for a large set or map
+    #[arg(long)]
+    minimal: bool,
+
     #[command(flatten)]
     ttl: ttl::TtlArgs,
     #[command(flatten)]
@@ -226,7 +230,12 @@ impl KeyArgs {
 impl WriteArgs {
     /// Sends a write whose response has no body. With `--json`, prints `done` as the result.
     pub fn change(&self, method: &'static str, path: &str, body: Option<&str>, done: &Value) -> anyhow::Result<()> {
-        let (_, context) = self.send(&ClusterClient::for_reads(&self.ask)?, method, path, body)?;
+        let request = ClusterRequest { method, path, body, ..ClusterRequest::default() };
+        let (_, context) = self.send(&ClusterClient::for_reads(&self.ask)?, request)?;
+        self.print_done(done, context)
+    }
+
+    fn print_done(&self, done: &Value, context: Option<String>) -> anyhow::Result<()> {
         let mut out = io::stdout().lock();
         if self.print.json {
             writeln!(out, "{}", with_context(&done.to_string(), context.as_deref()))?;
@@ -246,17 +255,12 @@ impl WriteArgs {
     fn send(
         &self,
         server: &ClusterClient,
-        method: &'static str,
-        path: &str,
-        body: Option<&str>,
+        request: ClusterRequest<'_>,
     ) -> Result<(ClusterResponse, Option<String>), Failure> {
         let (context, after) = (self.context.context.as_deref(), self.ask.after.as_deref());
         let confirm = self.context.confirm.as_deref();
-        let response = server.execute_with_retries(
-            ClusterRequest { method, path, body, context, after, confirm, ..ClusterRequest::default() },
-            true,
-        )?;
-        if let (Some(_), Err(reason)) = (body, &response.body) {
+        let response = server.execute_with_retries(ClusterRequest { context, after, confirm, ..request }, true)?;
+        if let (Some(_), Err(reason)) = (request.body, &response.body) {
             return Err(Failure::ResultUnreadable(reason.clone()));
         }
         if confirm == Some("best-effort") && response.context.is_none() {
@@ -320,13 +324,21 @@ pub fn update(args: &UpdateArgs) -> anyhow::Result<()> {
         eprintln!("dayfly: note: {note}");
     }
     let operation = args.ttl.add_to(operation, &args.operation)?;
-    let (response, token) = args.write.send(&server, "POST", &args.key.path(), Some(&operation))?;
+    let is_expire = paging::field(&operation, "expire").is_some();
+    let returning = args.minimal.then_some(if is_expire { "return=exists" } else { "return=minimal" });
+    let (path, body) = (&args.key.path(), Some(operation.as_str()));
+    let request = ClusterRequest { method: "POST", path, body, returning, ..ClusterRequest::default() };
+    let (response, token) = args.write.send(&server, request)?;
     // The write has already been applied, so a failure to fetch the remaining pages of the new
     // value is reported as `ResultUnreadable`, whose message warns against repeating the write.
-    let body = paging::complete(&server, &args.key.path(), response.context.as_deref(), &response);
+    let body = paging::complete(&server, path, response.context.as_deref(), &response);
     let body = body.map_err(|failure| Failure::ResultUnreadable(failure.to_string()))?;
     args.key.written().warn_of_other_types(&server);
     ttl::check_exists(&body)?;
+    if args.minimal {
+        let done = serde_json::json!({"key": args.key.key, "type": args.key.type_name, "updated": true});
+        return args.write.print_done(&done, token);
+    }
     print(&response, &body, args.write.print.json, token.as_deref())
 }
 

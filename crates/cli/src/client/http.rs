@@ -52,8 +52,8 @@ pub struct ClusterRequest<'a> {
     pub body: Option<&'a str>,
     pub context: Option<&'a str>,
     pub after: Option<&'a str>,
-    /// Whether to omit the new value from the response (`prefer: return=minimal`).
-    pub minimal: bool,
+    /// What a write returns in place of the new value, such as `return=minimal`.
+    pub returning: Option<&'static str>,
     /// What a write waits for (`prefer: confirm`).
     pub confirm: Option<&'a str>,
     /// How long the server may hold the request as a long poll (`prefer: wait`), in whole seconds.
@@ -254,7 +254,6 @@ impl ClusterClient {
     }
 
     pub fn execute(&self, request: ClusterRequest<'_>) -> Result<ClusterResponse, TransportError> {
-        let minimal = request.minimal.then_some("return=minimal");
         let wait = request.wait.map(|wait| format!("wait={}", wait.as_secs()));
         let confirm = request.confirm.map(|level| format!("confirm={level}"));
         let json = request.body.map(|_| "application/json");
@@ -263,7 +262,7 @@ impl ClusterClient {
             ("dayfly-fresh", is_fresh.then_some("true")),
             ("dayfly-context", request.context),
             ("dayfly-after", request.after),
-            ("prefer", minimal),
+            ("prefer", request.returning),
             ("prefer", confirm.as_deref()),
             ("prefer", wait.as_deref()),
             ("if-none-match", request.if_none_match),

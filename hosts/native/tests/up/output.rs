@@ -1,10 +1,11 @@
-//! Tests the status lines of `dayfly up`, and the errors that commands print with `--json`.
+//! Tests the status lines of `dayfly up`, and what commands print on success and on errors.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
+use crate::commands::binary;
 use crate::up::cluster::UpTestCluster;
 
 #[test]
@@ -46,4 +47,19 @@ fn errors_are_json_with_the_json_flag() {
         assert!(error["message"].as_str().is_some_and(|message| message.contains(part)), "{error}");
     }
     assert!(cluster.run(&["get", "gset", "--", "--json"]).2.starts_with("dayfly: "), "here --json is a key");
+}
+
+#[test]
+fn minimal_update_prints_no_value() {
+    let cluster = UpTestCluster::start(&["--replicas", "1"]);
+    let url = format!("http://{}", cluster.address);
+    let update = |args: &[&str]| binary::run(&url, &[&["update", "--minimal", "orset"], args].concat());
+    assert_eq!(update(&["tags", "add", "red"]).ok(), "");
+    assert_eq!(
+        update(&["tags", "add", "blue", "--json"]).json(),
+        json!({"key": "tags", "type": "orset", "updated": true})
+    );
+    assert_eq!(update(&["tags", "expire", "--expires-in", "600"]).ok(), "");
+    assert_eq!(binary::run(&url, &["get", "orset", "tags"]).ok(), "blue\nred\n");
+    update(&["missing", "expire", "--expires-in", "600"]).assert_exit(4, &["no TTL was set"]);
 }
