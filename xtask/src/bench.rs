@@ -3,9 +3,10 @@
 
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::Args;
 
+use crate::clients;
 use crate::command;
 use crate::component::BuiltComponent;
 use crate::debian;
@@ -33,11 +34,14 @@ const WATCHES: &str = "watches";
 const VIEWS: &str = "views";
 /// Benchmarks small changes to large values.
 const COSTS: &str = "costs";
-/// Benchmarks reads from the npm package's embedded replica and compares them with Redis.
+/// Benchmarks the memory and the start of the npm package's embedded replica, and its Worker.
 const EMBEDDED: &str = "embedded";
+/// Benchmarks each feature through each interface, and compares it with Redis.
+const FEATURES: &str = "features";
 /// Benchmarks functions that write to one bucket.
 const BUCKET: &str = "bucket";
-const BENCHES: [&str; 10] = [OPERATIONS, DISSEMINATION, HTTP, LAMBDA, SPIN, WATCHES, VIEWS, COSTS, EMBEDDED, BUCKET];
+const BENCHES: [&str; 11] =
+    [OPERATIONS, DISSEMINATION, HTTP, LAMBDA, SPIN, WATCHES, VIEWS, COSTS, EMBEDDED, FEATURES, BUCKET];
 
 /// The load generator and comparison servers for the HTTP benchmark. Each is also the name of its
 /// Debian package.
@@ -52,9 +56,9 @@ pub struct BenchArgs {
     /// "http" selects benchmarks that need RabbitMQ, which is started for them. Any other filter
     /// selects among the rest: "watches" for clients that watch a value, "views" for views, and
     /// "costs" for small changes to large data. By default, only the operation and dissemination
-    /// benchmarks run, because the others are slow. "embedded" compares reads from the npm
-    /// package with Redis, "embedded/memory" its memory per item, and "embedded/start" its start.
-    /// "embedded/calls" compares an application's calls and pages with those through ioredis.
+    /// benchmarks run, because the others are slow. "features" compares each feature with Redis,
+    /// and "features/TEXT" the jobs whose name contains that text. "embedded/memory" compares the
+    /// npm package's memory per item with Redis, and "embedded/start" its start.
     /// "embedded/workers" compares a Cloudflare Worker's calls with a plain Durable Object.
     /// "bucket" measures functions that write to one bucket.
     #[arg(verbatim_doc_comment)]
@@ -71,7 +75,7 @@ impl BenchArgs {
     /// Returns whether the filter selects `bench`. A filter that starts with a benchmark's name
     /// selects that benchmark. Any other filter selects `operations`.
     fn selects(&self, bench: &str) -> bool {
-        if self.json && [OPERATIONS, EMBEDDED].contains(&bench) {
+        if self.json && [OPERATIONS, EMBEDDED, FEATURES].contains(&bench) {
             return false;
         }
         let Some(filter) = &self.filter else { return [OPERATIONS, DISSEMINATION].contains(&bench) };
@@ -94,8 +98,8 @@ pub fn run(workspace: &Workspace, args: &BenchArgs) -> Result<()> {
         cargo
     };
     for bench in BENCHES.into_iter().filter(|bench| args.selects(bench)) {
-        if bench == EMBEDDED {
-            run_embedded(workspace, args)?;
+        if [EMBEDDED, FEATURES].contains(&bench) {
+            run_in_node(workspace, args)?;
             continue;
         }
         let mut cargo = cargo_on_tests("bench");
@@ -131,30 +135,27 @@ pub fn run(workspace: &Workspace, args: &BenchArgs) -> Result<()> {
     Ok(())
 }
 
-fn run_embedded(workspace: &Workspace, args: &BenchArgs) -> Result<()> {
+fn run_in_node(workspace: &Workspace, args: &BenchArgs) -> Result<()> {
+    let filter = args.filter.as_deref().unwrap_or_default();
+    let (script, needs_broker) = match filter {
+        "embedded/memory" => ("bench/memory.js", false),
+        "embedded/workers" => ("bench/workers.js", false),
+        "embedded/start" => ("bench/start.js", true),
+        _ if filter.starts_with(FEATURES) => ("bench/features/index.js", true),
+        _ => bail!("select embedded/memory, embedded/start or embedded/workers"),
+    };
     debian::require_server("redis-server", "redis-server")?;
     let mut node = Command::new("node");
-    node.current_dir(embedded::build(workspace)?);
-    if args.filter.as_deref() == Some("embedded/memory") {
-        return command::run(node.arg("bench/memory.js").args(args.arguments()));
+    node.current_dir(embedded::build(workspace)?).arg(script).args(args.arguments());
+    if filter.starts_with(FEATURES) {
+        node.env("DAYFLY", DayflyBinary::build(workspace, &[])?.path());
+        node.env("DAYFLY_TEST_PYTHON", clients::python_tools(workspace)?.path("python"));
     }
-    if args.filter.as_deref() == Some("embedded/workers") {
-        return command::run(node.arg("bench/workers.js").args(args.arguments()));
+    let rabbitmq = needs_broker.then(|| RabbitMq::start_fresh(workspace, "rabbitmq-benches")).transpose()?;
+    if let Some(rabbitmq) = &rabbitmq {
+        rabbitmq.export_to(&mut node);
+        node.env("DAYFLY_BENCH_BROKER_PID_FILE", rabbitmq.pid_file());
     }
-    let script = match args.filter.as_deref() {
-        Some("embedded/start") => "bench/start.js",
-        Some("embedded/calls") => {
-            if !command::is_installed("wrk") {
-                debian::install_servers("the load generator", "wrk")?;
-            }
-            node.env("DAYFLY", DayflyBinary::build(workspace, &[])?.path());
-            "bench/calls.js"
-        }
-        _ => "bench/reads.js",
-    };
-    node.arg(script).args(args.arguments());
-    let rabbitmq = RabbitMq::start_fresh(workspace, "rabbitmq-benches")?;
-    rabbitmq.export_to(&mut node);
     command::run(&mut node)
 }
 

@@ -230,6 +230,10 @@ impl RabbitMq {
             .env(CONTROL_VARIABLE, self.control());
     }
 
+    pub fn pid_file(&self) -> PathBuf {
+        self.directory.join("pid")
+    }
+
     fn url(&self) -> String {
         format!("amqp://guest:guest@127.0.0.1:{}/", self.port)
     }

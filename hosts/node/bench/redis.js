@@ -7,7 +7,7 @@ import { createServer } from "node:net";
 import { Redis } from "ioredis";
 import { eventually } from "../../../clients/js/test/servers.js";
 
-/** @returns {Promise<{redis: Redis, stop: () => Promise<void>}>} */
+/** @returns {Promise<{redis: Redis, port: number, pid: number, stop: () => Promise<void>}>} */
 export async function startRedis(/** @type {string[]} */ ...flags) {
   const probe = createServer().listen(0, "127.0.0.1");
   await once(probe, "listening");
@@ -19,5 +19,5 @@ export async function startRedis(/** @type {string[]} */ ...flags) {
   server.stdout.on("data", (bytes) => (output += bytes));
   await eventually(() => assert.match(output, /Ready to accept/));
   const redis = new Redis(port, "127.0.0.1");
-  return { redis, stop: () => redis.quit().then(() => void server.kill()) };
+  return { redis, port, pid: server.pid, stop: () => redis.quit().then(() => void server.kill()) };
 }
