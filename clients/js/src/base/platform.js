@@ -61,12 +61,11 @@ function hasNodeFetch() {
 function isDefaultAgent(/** @type {any} */ agent) {
   const field = (/** @type {string} */ name) =>
     agent[Object.getOwnPropertySymbols(agent).find((it) => it.description === name) ?? ""];
-  const isUnset = (/** @type {unknown} */ value) => value === undefined || value === Infinity;
   return (
     agent.constructor?.name === "Agent" &&
     agent.dispatch === Object.getPrototypeOf(agent).dispatch &&
     field("factory")?.name === "defaultFactory" &&
-    Object.values(field("options") ?? [null]).every(isUnset)
+    Object.values(field("options") ?? [null]).every((value) => value === undefined || value === Infinity)
   );
 }
 

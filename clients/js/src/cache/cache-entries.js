@@ -24,8 +24,7 @@ export const byteLength = (/** @type {unknown} */ value) => new TextEncoder().en
  * @returns {Promise<Stored>}
  */
 export async function pack(/** @type {Stored} */ { value, ...rest }) {
-  const isLongText = typeof value === "string" && value.length > UNCOMPRESSED_BYTES_MAX;
-  if (isLongText) throw tooLarge();
+  if (typeof value === "string" && value.length > UNCOMPRESSED_BYTES_MAX) throw tooLarge();
   const json = new TextEncoder().encode(stringify(value));
   if (json.length + byteLength({ ...rest, value: 0 }) - 1 <= VALUE_BYTES_MAX) return { ...rest, value };
   if (json.length > UNCOMPRESSED_BYTES_MAX) throw tooLarge();

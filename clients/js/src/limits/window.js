@@ -1,4 +1,4 @@
-// What all kinds of rate limit windows share. The Python client has the same in `_limit_windows.py`.
+// What all kinds of rate limit windows share. Python has the same in `_limit_windows.py`.
 //
 // Late in a long broker outage, a replica rejects hits with `busy`. They are then held: they count
 // in this process, and are sent with the key's next hit.

@@ -166,8 +166,8 @@ export class SharedFeed {
         hasStarted = true;
         const event = this.#transport.parse(data);
         this.#deliver(members, event);
-        // Each event has all changes since the request. A watch that is no longer listed has returned
-        // to the value that it had then, which only a new request delivers.
+        // Each event has all changes since the request. A watch that is no longer listed has
+        // returned to the value that it had then, which only a new request delivers.
         const earlier = listed;
         listed = new Set(event.changes.map((/** @type {Change} */ { index }) => index));
         if (event.more || !earlier.isSubsetOf(listed)) return;

@@ -243,7 +243,7 @@ class TurnQueue:
     def __init__(self, claims: Sequence[Claims]) -> None:
         self.order = CallOrder()
         self.tickets = [self.order.enter(it) for it in claims]
-        # When each waiting call gives up, and the results of the waits that have ended.
+        # When each waiting call times out, and the results of the waits that have ended.
         self._deadlines: dict[int, float] = {}
         self._due: dict[int, object] = {}
 

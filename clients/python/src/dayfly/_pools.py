@@ -119,7 +119,7 @@ class Pools:
         has_proxy = not is_direct(httpx.URL(base))
         if not (has_proxy or self._source):
             return DirectConnection(base, AsyncSocket() if loop else BlockingSocket())
-        # httpx cannot limit a connection's age, so each gets a client of its own.
+        # httpx cannot limit a connection's age, so each gets a separate client.
         return HttpxConnection(base, self._kind(verify=tls_context(), trust_env=has_proxy), owns=True)
 
     def _wrap(self, http: Any) -> Pool:
