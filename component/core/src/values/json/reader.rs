@@ -10,6 +10,8 @@ use crate::values::number;
 
 /// Estimated memory of one parsed value in bytes, excluding its text.
 const VALUE_BYTES: usize = 64;
+/// Estimated spare capacity in the vector of an array or object, in bytes.
+const VECTOR_BYTES: usize = 64;
 
 pub struct JsonReader<'j> {
     rest: &'j str,
@@ -23,8 +25,10 @@ impl<'j> JsonReader<'j> {
 
     /// Reads the next value, which may nest `levels` deep.
     pub fn value(&mut self, levels: usize) -> Result<Json<'j>, RequestError> {
-        self.remaining_bytes = self.remaining_bytes.checked_sub(VALUE_BYTES).ok_or(RequestError::PayloadTooLarge)?;
-        match self.peek() {
+        let first = self.peek();
+        let cost = VALUE_BYTES + if matches!(first, b'[' | b'{') { VECTOR_BYTES } else { 0 };
+        self.remaining_bytes = self.remaining_bytes.checked_sub(cost).ok_or(RequestError::PayloadTooLarge)?;
+        match first {
             b'[' | b'{' if levels == 0 => {
                 Err(RequestError::BadJson(format!("arrays and objects are nested more than {NESTING_MAX} levels deep")))
             }
