@@ -4,7 +4,7 @@ import asyncio
 import socket
 import struct
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -90,11 +90,14 @@ class Tasks:
         self.db, self._loop = AsyncClient(urls, grouping=False, **TIMEOUTS | settings), asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
         self._thread.start()
+        self._calls = []
 
     def start(self, method, *arguments):
-        return asyncio.run_coroutine_threadsafe(method(*arguments), self._loop)
+        self._calls.append(asyncio.run_coroutine_threadsafe(method(*arguments), self._loop))
+        return self._calls[-1]
 
     def close(self):
+        wait(self._calls)
         self.start(self.db.aclose).result()
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()

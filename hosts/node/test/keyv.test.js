@@ -187,13 +187,16 @@ it("evicts a cache that is no longer written for logins", async (t) => {
 
 it("gives up early on a value that is too large, and warns once", async (t) => {
   const warn = t.mock.method(console, "warn", () => {});
-  const write = t.mock.method(WritableStreamDefaultWriter.prototype, "write");
+  const deflate = t.mock.method(process.getBuiltinModule("zlib"), "deflateSync");
   const counted = t.mock.fn(fetch);
   const store = new ClientAdapter(new Client(url, { deadlineMs: TEST_TIMEOUT_MS, fetch: counted }));
   for (const value of [randomBytes(1 << 20).toString("hex"), "x".repeat(5 << 20)]) {
     await assert.rejects(store.set("large", value), { code: "payload_too_large" });
   }
-  const compressed = write.mock.calls.reduce((total, call) => total + call.arguments[0].length, 0);
-  assert(compressed > 0 && compressed < 400_000, `${compressed} bytes were compressed`);
+  // zlib stops at the limit of the output, and the second value is not compressed at all.
+  assert.deepEqual(
+    deflate.mock.calls.map(({ error }) => error?.code),
+    ["ERR_BUFFER_TOO_LARGE"],
+  );
   assert.deepEqual([warn.mock.callCount(), counted.mock.callCount()], [1, 0]);
 });

@@ -59,7 +59,8 @@ test("an invocation ends only after the writes that are queued behind others", a
   let writes;
   const value = "x".repeat(10_000);
   await db.invocation(() => void (writes = times(5, () => db.lwwregister("large").set(value))))();
-  assert.equal(requests.mock.callCount(), 5);
+  const sent = requests.mock.calls.map(({ arguments: [{ body }] }) => String(Buffer.from(body)));
+  assert.equal(sent.join().split(value).length - 1, 5);
   await Promise.all(writes);
 });
 
