@@ -10,6 +10,7 @@ mod rng;
 pub mod settings;
 pub mod short;
 pub mod storage;
+pub mod warnings;
 pub mod watches;
 
 pub use rng::Rng;

@@ -44,6 +44,7 @@ mod state;
 mod storage;
 mod store_client;
 mod turn;
+mod warnings;
 mod watches;
 mod webhooks;
 

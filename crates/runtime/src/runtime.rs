@@ -26,6 +26,7 @@ use crate::state::requests::{OpenRequests, RequestTicket};
 use crate::state::storage::Storage;
 use crate::state::watches::SharedReads;
 use crate::store_client::OutcomeSlot;
+use crate::warnings::WarningCheck;
 use crate::wit::{BrokerEvent, Command, Outcome};
 
 pub struct RuntimeDriverTypes;
@@ -101,6 +102,7 @@ pub struct HostRuntime {
     /// Whether the broker was blocking publishers at the last check.
     pub(crate) is_blocked: bool,
     pub(crate) stall_detector: Watch,
+    pub(crate) warnings: WarningCheck,
 }
 
 impl HostRuntime {
@@ -138,6 +140,7 @@ impl HostRuntime {
             last_operation: 0,
             is_blocked: false,
             stall_detector: Watch::new(now()),
+            warnings: WarningCheck::default(),
             name,
             settings,
         };

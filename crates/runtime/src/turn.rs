@@ -73,6 +73,7 @@ impl HostRuntime {
             self.serve_deferred_requests();
             self.notify_watchers();
             self.run_webhooks();
+            self.log_status_warnings();
         }
         self.expire_requests();
         if self.access.reread_at.take_if(|at| *at <= steady()).is_some() {
@@ -207,6 +208,13 @@ impl HostRuntime {
         }
         self.log_link_warnings();
         has_events
+    }
+
+    fn log_status_warnings(&mut self) {
+        if self.warnings.is_due(steady()) && self.driver.is_complete() && self.settings.logs("warn") {
+            let status = self.status();
+            self.warnings.run(status, steady()).into_iter().for_each(|warning| self.log("warn", warning));
+        }
     }
 
     fn log_link_warnings(&mut self) {

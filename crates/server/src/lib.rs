@@ -1,12 +1,11 @@
 //! The HTTP server of `dayfly node`, `dayfly up` and the Lambda layer.
 //!
 //! [`HttpServer`] routes requests to a [`ReplicaBackend`], which owns the replicas. [`connection`]
-//! accepts connections and enforces their limits. [`metrics`], [`lifecycle`] and [`clocks`] monitor
+//! accepts connections and enforces their limits. [`metrics`], [`lifecycle`] and [`warnings`] monitor
 //! the replicas.
 
 mod body;
 mod budget;
-pub mod clocks;
 pub mod connection;
 mod console;
 mod cors;
@@ -20,8 +19,8 @@ mod sender;
 mod server;
 pub mod signals;
 mod socket;
-mod usage_warnings;
 mod wake;
+pub mod warnings;
 mod watch;
 mod write;
 

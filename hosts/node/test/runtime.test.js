@@ -86,7 +86,8 @@ test("bounded counters and triggers work without a broker", () => {
 });
 
 test("watchers share one read, which runs only after a change", () => {
-  const host = new VirtualHost({ watches: "50" });
+  // Without warnings, the runtime does not read the status either.
+  const host = new VirtualHost({ watches: "50", "log-level": "error" });
   const streams = Array.from({ length: 50 }, () => host.begin(COUNTER, STREAM));
   assert.equal(host.send(COUNTER, STREAM).json.error.code, "too_many_waits");
   host.calls = [];
@@ -305,4 +306,18 @@ test("in random histories, every request finishes once and acknowledged writes a
     const acknowledged = writes.filter(({ status }) => status === 200).length;
     assert.ok(0 < acknowledged && acknowledged <= value && value <= writes.length, `seed ${seed}`);
   }
+});
+
+test("a nearly full store or budget for idempotency keys is logged once", () => {
+  const host = new VirtualHost({ "store-mib": "1", "idempotency-mib": "1" });
+  const usage = () => host.send("/v1/status").json.usage;
+  const warnings = () => (host.run(60_000), host.take("log").map(([level, text]) => `${level}: ${text}`));
+  assert.deepEqual(warnings(), []);
+  for (let n = 0; n < 18; n++) host.send(`/v1/data/lwwregister/r${n}`, { body: { set: "x".repeat(50_000) } });
+  assert.match(warnings().join("\n"), /^warn: the store is 8\d % full.*store-mib.*$/);
+  for (let n = 0; usage().caller_keys < 0.8 * 2 ** 20;) {
+    for (let at = 0; at < 100; at++) host.begin(COUNTER, { ...INCREMENT, headers: `idempotency-key: order-${n++}\n` });
+  }
+  assert.match(warnings().join("\n"), /^warn: the budget for idempotency keys is 8\d % full.*idempotency-mib.*$/);
+  assert.deepEqual(warnings(), []);
 });

@@ -1,11 +1,10 @@
 //! Summarizes a replica's status: whether it is healthy, and what needs attention.
 
+use dayfly_common::warnings::{MemoryUsage, NEARLY_FULL_PERCENT};
 use serde_json::Value;
 
 use super::text::{counted, printable};
 
-/// A limit needs attention once this much of it is used.
-const NEARLY_FULL_PERCENT: u64 = 80;
 /// More writes than this wait for the broker only if it is slow or away.
 const UNCONFIRMED_MAX: u64 = 1_000;
 
@@ -17,9 +16,8 @@ fn text(value: &Value) -> String {
     printable(&value.as_str().map_or_else(|| value.to_string(), str::to_owned))
 }
 
-fn store_percent(usage: &Value) -> Option<u64> {
-    let used: u64 = ["data", "writers", "sequenced_keys"].iter().map(|it| number(&usage[it])).sum();
-    (100 * used).checked_div(number(&usage["limit"]))
+fn usage(status: &Value) -> MemoryUsage {
+    serde_json::from_value(status["usage"].clone()).unwrap_or_default()
 }
 
 /// Returns the lines of the summary. `not_ready` is the reason why the server's readiness check
@@ -28,25 +26,24 @@ pub fn summary(status: &Value, not_ready: Option<&str>) -> Vec<String> {
     let problems: Vec<String> = not_ready.map(printable).into_iter().chain(problems(status)).collect();
     let verdict = if problems.is_empty() { "Healthy" } else { "Needs attention" };
     let mut facts = vec![counted(number(&status["keys"]), "key"), counted(number(&status["members"]), "member")];
-    facts.extend(store_percent(&status["usage"]).map(|percent| format!("{percent} % of the store used")));
+    facts.extend(usage(status).store_percent().map(|percent| format!("{percent} % of the store used")));
     let (name, cluster) = (text(&status["name"]), text(&status["cluster"]));
     let first = format!("{verdict}: replica {name} of cluster {cluster}, {}", facts.join(", "));
     [first].into_iter().chain(problems.into_iter().map(|it| format!("- {it}"))).collect()
 }
 
 fn problems(status: &Value) -> Vec<String> {
-    let (mut all, usage, folding) = (Vec::new(), &status["usage"], &status["folding"]);
+    let (mut all, usage, folding) = (Vec::new(), usage(status), &status["folding"]);
     if status["complete"] == false {
         all.push("it is still bootstrapping, so reads may lack data".to_owned());
     }
     if !status["unstored"].is_null() {
         all.push(format!("it cannot save its data: {}", text(&status["unstored"])));
     }
-    if let Some(percent @ NEARLY_FULL_PERCENT..) = store_percent(usage) {
+    if let Some(percent @ NEARLY_FULL_PERCENT..) = usage.store_percent() {
         all.push(format!("the store is {percent} % full, relative to store-mib: see `dayfly usage`"));
     }
-    let keys_percent = (100 * number(&usage["caller_keys"])).checked_div(number(&usage["caller_keys_limit"]));
-    if let Some(percent @ NEARLY_FULL_PERCENT..) = keys_percent {
+    if let Some(percent @ NEARLY_FULL_PERCENT..) = usage.caller_keys_percent() {
         all.push(format!("idempotency keys fill {percent} % of their budget, idempotency-mib"));
     }
     if let count @ UNCONFIRMED_MAX.. = number(&status["unsettled"]) {

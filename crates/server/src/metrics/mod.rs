@@ -16,7 +16,7 @@ use dayfly_engine::contract::Request;
 use tokio::time::timeout;
 
 pub use exposition::{Exposition, Type};
-pub use observed::{ObservedReplica, SkewedPeer, StatusMetrics, UsageMetrics, write as write_replicas};
+pub use observed::{ObservedReplica, StatusMetrics, write as write_replicas};
 pub use process::{ResponseCounts, ResponseSample, write as write_process};
 
 /// Builds a GET request for `Replica::peek`, which queries a replica without waking it.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dayfly_common::warnings::{MemoryUsage, SkewedPeer};
 use dayfly_engine::{Latency, Report, Traffic, Volume};
 use serde::Deserialize;
 
@@ -24,7 +25,7 @@ pub struct StatusMetrics {
     pub writers: u64,
     pub store_bytes: u64,
     pub full: bool,
-    pub usage: UsageMetrics,
+    pub usage: MemoryUsage,
     pub unsettled: u64,
     pub repair: RepairMetrics,
     pub dropped: BTreeMap<String, u64>,
@@ -34,18 +35,6 @@ pub struct StatusMetrics {
     pub views: ViewMetrics,
     pub triggers: TriggerMetrics,
     pub leases: LeaseMetrics,
-}
-
-/// A replica's memory usage by category, and the limits on it, in bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[allow(missing_docs, reason = "docs/reference/http-api.md describes these fields of `/v1/status`")]
-pub struct UsageMetrics {
-    pub data: u64,
-    pub sequenced_keys: u64,
-    pub caller_keys: u64,
-    pub writers: u64,
-    pub limit: u64,
-    pub caller_keys_limit: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -82,15 +71,6 @@ pub struct FoldingMetrics {
 /// The reasons for which folding can be blocked. Every reason is always exported, as 0 or 1, so
 /// that an alert can check how long it has applied.
 const FOLDING_WAITS: [&str; 6] = ["member", "clock", "repair", "broker", "agreement", "stored_state"];
-
-/// A peer whose clock differs by more than the allowed skew.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct SkewedPeer {
-    /// The peer's name.
-    pub name: String,
-    /// How far the peer's clock is ahead, in milliseconds. Negative if it is behind.
-    pub ahead_ms: i64,
-}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct RepairMetrics {

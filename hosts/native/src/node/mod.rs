@@ -20,7 +20,7 @@ use dayfly_engine::{
 use dayfly_local_cluster::replicas_in;
 use dayfly_server::signals::Signals;
 use dayfly_server::{ConnectionLimits, HttpServer, ResponseSender, connection};
-use dayfly_server::{clocks, lifecycle};
+use dayfly_server::{lifecycle, warnings};
 use serde_json::json;
 use tokio::sync::watch;
 use tracing::level_filters::LevelFilter;
@@ -178,7 +178,7 @@ async fn node(
 
     let (shutdown_sender, shutdown_receiver) = watch::channel(false);
     let backend = NodeBackend::new(replica.clone(), values.number(&REQUEST_BACKLOG) as usize);
-    tokio::spawn(clocks::follow({
+    tokio::spawn(warnings::follow({
         let backend = backend.clone();
         async move || backend.status().await.into_iter().collect()
     }));
