@@ -255,15 +255,17 @@ test("the web console", async (t) => {
     assert.equal(await page.locator("main :is(b, img)").count(), 0);
     await page.fill("#prefix", "<");
     await shows(page, "#keys bdi", /^<b>bold/);
+    await page.locator("#tree [value='t/é:']").waitFor({ state: "detached" });
   });
 
   await t.test("fits a phone and passes axe's rules, light and dark", async () => {
     await page.setViewportSize({ width: 320, height: 640 });
     assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 320);
-    for (const part of await page.locator("main :is(input, button, #keys code):visible").all()) {
-      const { x, width } = await part.boundingBox();
-      assert.ok(x + width <= 320, await part.evaluate((it) => it.outerHTML));
-    }
+    // Polling replaces elements at any time, so all are measured in one step.
+    const tooWide = await page
+      .locator("main :is(input, button, #keys code):visible")
+      .evaluateAll((parts) => parts.filter((it) => it.getBoundingClientRect().right > 320).map((it) => it.outerHTML));
+    assert.deepEqual(tooWide, []);
     await page.evaluate(axe.source);
     for (const colorScheme of ["light", "dark"]) {
       await page.emulateMedia({ colorScheme });

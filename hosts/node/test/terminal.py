@@ -16,4 +16,6 @@ signal.signal(signal.SIGTERM, lambda number, _: os.kill(pid, number))
 sys.stdin.read()
 os.close(terminal)
 print("closed", flush=True)
-print(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+status = os.waitpid(pid, 0)[1]
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+print(os.waitstatus_to_exitcode(status))
