@@ -228,6 +228,7 @@ impl BucketLog {
             throttling: self.contention.throttling.clone(),
             write_rejection: self.access.rejection.as_ref().map(|(reason, _)| reason.clone()),
             check_after: self.access.check_after(),
+            snapshot_requests: self.compaction.requests(),
         }
     }
 

@@ -35,6 +35,9 @@ pub(crate) struct Frames {
     /// Frames produced while disconnected, or published on a connection that broke. They are
     /// reported as failed after reconnecting, and the component resends those it still needs.
     stale: BTreeSet<FrameId>,
+    /// Frames that request a snapshot. That takes any number of requests to the store, each with a
+    /// time limit of its own, so no deadline applies to these frames.
+    pub(crate) lengthy: Vec<FrameId>,
     /// Moving average of the broker's confirm latency.
     pub(crate) confirm_time: Duration,
 }
@@ -52,6 +55,7 @@ impl Frames {
     /// reported as failed.
     pub(crate) fn unlink(&mut self) {
         self.stale.extend(std::mem::take(&mut self.in_flight).into_keys());
+        self.lengthy.clear();
     }
 
     /// Records the publish outcome of a frame. Returns `None` if the frame was not in flight.
@@ -90,9 +94,9 @@ impl Frames {
         self.in_flight.get(&id)?.fingerprint
     }
 
-    /// Returns the publish time of the first frame in flight.
+    /// Returns the publish time of the first frame in flight that should have an outcome soon.
     pub(crate) fn oldest(&self) -> Option<Duration> {
-        Some(self.in_flight.values().next()?.at)
+        self.in_flight.iter().find(|(id, _)| !self.lengthy.contains(id)).map(|(_, frame)| frame.at)
     }
 
     pub(crate) fn are_settled(&self) -> bool {

@@ -55,6 +55,11 @@ impl<A> PendingResponses<A> {
         self.0.remove(&former).into_iter().flatten().for_each(|pending| self.insert(new, pending));
     }
 
+    /// Moves the deadline of the responses that wait for frame `id`.
+    pub(crate) fn postpone(&mut self, id: FrameId, until: Duration) {
+        self.0.get_mut(&id).into_iter().flatten().for_each(|pending| pending.until = until);
+    }
+
     /// Returns whether an outage would end the wait of any response.
     pub(crate) fn depend_on_outage(&self) -> bool {
         self.0.values().flatten().any(|it| it.early_end.is_some())

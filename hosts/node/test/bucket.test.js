@@ -173,6 +173,19 @@ describe("short invocations", { concurrency: true }, () => {
 });
 
 describe("the store", { concurrency: true }, () => {
+  test("a requested snapshot may take longer than a confirm", async (t) => {
+    const bucket = await MemoryBucket.start(t);
+    const db = await bucket.server("a");
+    const url = await db.listen(0);
+    const snapshot = () => fetch(`${url}/v1/snapshot`, { method: "POST" });
+    await db.gcounter("n").increment();
+    await snapshot();
+    // The upload, the commit, the listing and the deletions then take 12 s together.
+    bucket.intercept = () => sleep(3000);
+    assert.equal((await snapshot()).status, 204);
+    assert.equal([...bucket.objects.keys()].filter((name) => name.startsWith("snapshot")).length, 1);
+  });
+
   test("a read-only replica rejects writes, keeps reading, and writes once it may", async (t) => {
     const bucket = await MemoryBucket.start(t);
     const writer = await bucket.server("writer");

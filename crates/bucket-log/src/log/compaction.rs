@@ -79,6 +79,11 @@ impl Compaction {
         matches!(self.step, CompactionStep::Uploaded(_))
     }
 
+    /// Returns the frames that wait for a snapshot.
+    pub fn requests(&self) -> Vec<FrameId> {
+        [&self.requested[..], &self.served].concat()
+    }
+
     /// Returns the time until which confirms wait.
     pub fn holds_until(&self) -> Option<Duration> {
         (!self.is_idle()).then_some(self.holds_until)

@@ -203,6 +203,7 @@ impl<H: Host> Driver<H> {
     /// Reports how the store has responded lately.
     pub fn describe_store(&mut self, store: StoreCondition) {
         if let Some(polling) = &mut self.polling {
+            self.frames.lengthy.clone_from(&store.snapshot_requests);
             polling.store = store;
         }
     }

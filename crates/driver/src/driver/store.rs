@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::host::FrameId;
+
 /// How a store has responded lately. Times are on the monotonic clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreCondition {
@@ -13,6 +15,8 @@ pub struct StoreCondition {
     pub write_rejection: Option<String>,
     /// A write that arrives at or after this time first waits for a test of the store.
     pub check_after: Option<Duration>,
+    /// The frames whose outcome waits for a snapshot that they have requested.
+    pub snapshot_requests: Vec<FrameId>,
 }
 
 /// A rate limit of the store.

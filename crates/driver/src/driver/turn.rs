@@ -315,6 +315,9 @@ impl<H: Host> Driver<H> {
     }
 
     fn expire_responses(&mut self, now: Now) -> StepOutcome<H> {
+        for id in &self.frames.lengthy {
+            self.responses.postpone(*id, now.steady + self.policy.confirm);
+        }
         let expired = self.responses.take_expired(now.steady, self.has_outage(now) && !self.is_reconnecting(now));
         self.actions.extend(expired.into_iter().map(Action::Unconfirmed));
         Next

@@ -1,6 +1,7 @@
 //! A broker that is away, or that keeps its connection but confirms nothing.
 
 use super::*;
+use crate::StoreCondition;
 
 const LONG: Lease = Lease::Standing { lease_ms: 3_600_000 };
 
@@ -44,6 +45,18 @@ fn connection_is_given_up_only_if_rejections_recur() {
         });
         assert_eq!(given_up.collect::<Vec<_>>(), expected);
     }
+}
+
+#[test]
+fn request_for_a_snapshot_has_no_deadline_while_the_store_works_on_it() {
+    let mut rig = Rig::started(LONG);
+    rig.write("snapshot", 1);
+    rig.driver.poll_remote_writes(None);
+    rig.driver.describe_store(StoreCondition { snapshot_requests: vec![1], ..StoreCondition::default() });
+    assert_eq!(seconds_until_given_up(&mut rig, false), None);
+    assert_eq!((rig.driver.stall(), rig.driver.is_broker_away(rig.now())), (None, false));
+    rig.driver.unlinked(0.0, rig.now());
+    assert!(rig.advance(10_000).contains(&"unconfirmed snapshot".to_owned()));
 }
 
 #[test]
