@@ -37,8 +37,6 @@ export function testDirectories(name, system) {
     const data = directory();
     const up = (address) => launch(t, [...system.dayfly, "up", "--data", system.path(data), "--listen", address]);
     await checkDirectory(t, up, async (url) => {
-      // The directories of the killed replicas are deleted once their data is saved elsewhere.
-      await eventually(() => assert.deepEqual(readdirSync(data).sort(), ["local-1", "local-2", "local-3", "lock"]));
       const backup = system.path(`${directory()}/backup.jsonl`);
       for (const args of [
         ["export", "--output", backup],

@@ -121,8 +121,11 @@ impl ObjectCheckpoints {
             let listing = self.list().await?;
             let is_complete = self.read(&listing, &collected).await?;
             if is_complete && was_complete {
-                let parts = collected.0.into_inner().unwrap_or_else(PoisonError::into_inner);
-                return Ok(Loaded { parts, broken: self.catalog().end_load(&listing) });
+                let mut parts = collected.0.into_inner().unwrap_or_else(PoisonError::into_inner);
+                parts
+                    .iter_mut()
+                    .for_each(|it| it.key = format!("the object in {} with the part {}", self.objects, it.key));
+                return Ok(Loaded { parts, writes: Vec::new(), broken: self.catalog().end_load(&listing) });
             }
             was_complete |= is_complete;
         }

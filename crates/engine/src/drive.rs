@@ -14,7 +14,6 @@ mod component;
 mod connection;
 mod counters;
 mod native;
-mod object_storage;
 mod recycling;
 mod replay;
 mod reporter;
@@ -661,7 +660,7 @@ impl EventLoop {
             return Ok(());
         }
         if let Some(effects) = self.recycler.recycle(&mut self.component)? {
-            self.storage.reset_version();
+            self.storage.note_new_instance(self.component.epoch);
             self.watches.renew(&mut self.component.instance)?;
             self.component.take(effects);
         }

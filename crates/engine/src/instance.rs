@@ -2,15 +2,16 @@
 //! no background activity, and the caller applies the effects.
 
 mod bucket;
+mod storage;
 
 use std::fmt;
 
 use dayfly_amqp::Secret;
 use dayfly_common::settings::{NATIVE, ProviderSettings, ReplicaSettings, SettingValues};
-use dayfly_common::storage::recovery::BootstrappedState;
 use wasmtime::component::TypedFunc;
 use wasmtime::{Engine, Store};
 
+pub(crate) use self::storage::to_storage_parts;
 use crate::contract::{self, Call, CallReply, Config, Effects, Part, Pass, Receipt, Request, Response, Saved, Started};
 use crate::guest::InstanceData;
 use crate::keys::Keys;
@@ -332,17 +333,6 @@ impl Instance {
             self.lost = Some(lost.clone());
             lost
         })
-    }
-}
-
-/// Calls the interface in `wit/recovery.wit`. A call that fails confirms nothing.
-impl BootstrappedState for Instance {
-    fn has_writer(&mut self, part_key: Option<&str>) -> bool {
-        self.call(|store, replica| replica.dayfly_replica_recovery().call_has_writer(store, part_key)) == Ok(true)
-    }
-
-    fn has_seen(&mut self, chunk: &[u8]) -> bool {
-        self.call(|store, replica| replica.dayfly_replica_recovery().call_has_seen(store, chunk)) == Ok(true)
     }
 }
 

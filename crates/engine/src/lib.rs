@@ -86,9 +86,7 @@ pub use bucket_broker::BucketBroker;
 pub use bucket_counts::BucketCounts;
 pub use bus::{Bus, BusConfig, BusLink, BusStats, Faults};
 pub use calls::Calls;
-pub use checkpoint::{
-    CheckpointError, CheckpointStore, Damage, DirectoryLock, DirectoryStore, Loaded, MemoryStore, first_name,
-};
+pub use checkpoint::{CheckpointError, DataDirectory};
 pub use dayfly_amqp::Secret;
 pub use drive::{Latency, Received, Sent, Traffic, Volume, Watched, error_response};
 pub use instance::{Instance, default_config};

@@ -8,7 +8,7 @@ pub use dayfly_driver::{Grant, Lease};
 
 use crate::archive::Objects;
 use crate::calls::Calls;
-use crate::checkpoint::CheckpointStore;
+use crate::checkpoint::DataDirectory;
 use crate::contract::Config;
 
 /// How long a leaving replica waits when the broker stops confirming its writes. This is below the
@@ -58,11 +58,11 @@ pub struct ReplicaOptions {
     pub prompt: bool,
     /// When the replica is awake and for how long.
     pub lease: Lease,
-    /// The checkpoint store. It is loaded before the first wake, and saved to periodically and when
+    /// The data directory. It is loaded before the first wake, and saved to periodically and when
     /// the replica freezes or leaves.
-    pub vault: Option<Arc<dyn CheckpointStore>>,
+    pub directory: Option<DataDirectory>,
     /// An object store in which all replicas keep their checkpoints. If set, it is used instead of
-    /// `vault`.
+    /// `directory`.
     pub objects: Option<Arc<dyn Objects>>,
     /// Interval between checkpoints in milliseconds, which bounds the data lost in a crash if no
     /// peer has it. 0 saves only when the replica freezes or leaves.
@@ -74,9 +74,9 @@ pub struct ReplicaOptions {
 }
 
 impl ReplicaOptions {
-    /// Returns whether a checkpoint store or an object store is configured.
+    /// Returns whether a directory or an object store is configured.
     pub fn stores(&self) -> bool {
-        self.vault.is_some() || self.objects.is_some()
+        self.directory.is_some() || self.objects.is_some()
     }
 
     /// Returns whether every acknowledged write has a copy outside the replicas.
@@ -94,7 +94,7 @@ impl ReplicaOptions {
             confirm_ms: dayfly_driver::CONFIRM_MAX.as_millis() as u64,
             prompt: true,
             lease: Lease::Standing { lease_ms: 60_000 },
-            vault: None,
+            directory: None,
             objects: None,
             save_every_ms: 10_000,
             hold_folding: false,

@@ -292,15 +292,6 @@ impl Replica {
         if !self.shared.has_store {
             return Err(ForcedSaveError::NoStore);
         }
-        // Repairing a failed store may have emptied it. The first successful save only has the
-        // recent changes, and the one after it has the whole state.
-        if matches!(self.report().stored, Some(Err(_))) {
-            self.save_changes().await?;
-        }
-        self.save_changes().await
-    }
-
-    async fn save_changes(&self) -> Result<(), ForcedSaveError> {
         let (outcome, requested) = oneshot::channel();
         self.shared.commands.send(LoopCommand::Save { outcome }).await.map_err(|_| ForcedSaveError::Interrupted)?;
         let saving = requested.await.map_err(|_| ForcedSaveError::Interrupted)?;

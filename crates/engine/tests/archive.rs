@@ -1,18 +1,18 @@
 //! Tests checkpoints in an object store. Real replicas use an in-memory store that injects delays
 //! and failures, and records its contents after each deletion.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::Path;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dayfly_common::storage::{bundle, journal};
 use dayfly_engine::broker::BoxFuture;
 use dayfly_engine::contract::{Config, Request};
 use dayfly_engine::{
-    Bus, BusConfig, CheckpointError, CheckpointStore, Confirm, DirectoryStore, Limits, Objects, Replica,
-    ReplicaOptions, Rng, Runtime, SystemWorld,
+    Bus, BusConfig, CheckpointError, Confirm, DataDirectory, Limits, Objects, Replica, ReplicaOptions, Rng, Runtime,
+    SystemWorld,
 };
 use dayfly_test_support::poll::eventually;
 use futures_util::future::join_all;
@@ -402,19 +402,19 @@ async fn emptied_store_is_repopulated() {
 }
 
 /// Lets six replicas each increment a counter and die, then waits until a successor has folded
-/// their counts into one sum and deleted their checkpoint parts. `keys` lists the stored parts.
-async fn fold(store: &Arc<FakeObjectStore>, directory_store: Option<DirectoryStore>, keys: impl Fn() -> Vec<String>) {
+/// their counts into one sum and deleted their checkpoint parts. `keys` names their writers.
+async fn fold(store: &Arc<FakeObjectStore>, directory: Option<DataDirectory>, keys: impl Fn() -> Vec<String>) {
     let short_retention = |options: &mut ReplicaOptions| {
         (options.config.retention_ms, options.config.skew_ms) = (4_000, 100);
-        if let Some(directory_store) = directory_store.clone() {
+        if let Some(directory) = directory.clone() {
             options.objects = None;
-            options.vault = Some(Arc::new(directory_store));
+            options.directory = Some(directory);
         }
     };
     for _ in 0..6 {
         assert_eq!(increment(&start_with(store, short_retention).await).await, 200);
     }
-    let dead = keys();
+    let dead = BTreeSet::from_iter(keys());
     assert_eq!(dead.len(), 6);
     let successor = start_with(store, short_retention).await;
     // One of the six checkpoint parts may remain. Garbage collection replaces the dead writers'
@@ -435,12 +435,15 @@ async fn checkpoint_parts_of_folded_writers_are_deleted() {
     let in_store = || {
         let header = "dayfly-object-1\n".len() + 32;
         let bundles = store.state().content.clone().into_values();
-        let parts = bundles.filter_map(|body| dayfly_common::storage::bundle::decode(body.get(header..)?)).flatten();
-        parts.map(|part| part.key).collect()
+        let parts = bundles.filter_map(|body| bundle::decode(body.get(header..)?)).flatten();
+        parts.map(|part| part.writer().to_owned()).collect()
     };
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("folded");
-    // Remove the directory of an earlier run, if there is one.
-    let _ = std::fs::remove_dir_all(&directory);
-    let directory_store = DirectoryStore::open(&directory).expect("it can be made");
-    tokio::join!(fold(&store, None, in_store), fold(&store, Some(directory_store.clone()), || directory_store.keys()));
+    let path = dayfly_test_support::ScratchPath::new("folded");
+    let in_directory = || {
+        let files = std::fs::read_dir(&*path).expect("it exists").filter_map(|it| std::fs::read(it.ok()?.path()).ok());
+        let parts = files.filter_map(|file| journal::decode(&file, None).or_else(|| bundle::decode(&file))).flatten();
+        parts.map(|part| part.writer().to_owned()).collect()
+    };
+    let directory = DataDirectory::open(&*path).expect("it can be made");
+    tokio::join!(fold(&store, None, in_store), fold(&store, Some(directory), in_directory));
 }

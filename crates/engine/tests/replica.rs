@@ -7,8 +7,8 @@ use dayfly_engine::broker::BoxFuture;
 use dayfly_engine::contract::{Config, Frame, Request, Response};
 use dayfly_engine::world::system_now_ms;
 use dayfly_engine::{
-    Attachment, Broker, BrokerError, Bus, BusConfig, Cause, Confirm, Ended, Faults, InvokeError, Lease, Limits, Link,
-    LinkEvent, LogReader, MemoryStore, Phase, Replica, ReplicaOptions, Runtime, StartError, SystemWorld,
+    Attachment, Broker, BrokerError, Bus, BusConfig, Cause, Confirm, DataDirectory, Ended, Faults, InvokeError, Lease,
+    Limits, Link, LinkEvent, LogReader, Phase, Replica, ReplicaOptions, Runtime, StartError, SystemWorld,
 };
 use dayfly_test_support::poll::eventually;
 
@@ -403,7 +403,8 @@ async fn checkpoint_is_loaded_at_start_and_after_long_freeze() {
     let mut cluster = BusCluster::new();
     cluster.options.config.retention_ms = 1_000;
     cluster.options.config.skew_ms = 0;
-    cluster.options.vault = Some(Arc::new(MemoryStore::default()));
+    let path = dayfly_test_support::ScratchPath::new("frozen");
+    cluster.options.directory = Some(DataDirectory::open(&*path).expect("it opens"));
     cluster.options.lease = Lease::Invoked { awake_ms: 500, quiet_ms: Some(50) };
     let a = cluster.start("a").await;
     assert_eq!(increment(&a).await.status, 200);

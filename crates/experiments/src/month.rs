@@ -32,7 +32,7 @@ const METRICS: [(&str, &str); 9] = [
     ("fetched_bytes", "fetched at bootstrap"),
     ("spin_bytes", "Spin store"),
     ("snapshot_bytes", "snapshot in the broker log"),
-    ("parts", "parts (files)"),
+    ("parts", "checkpoint parts"),
     ("read_bytes", "popular counter: response"),
     ("read_ms", "popular counter: read time"),
 ];

@@ -294,7 +294,6 @@ mod tests {
             replicas_max,
             queue_max: 100,
             seed: 1,
-            data_directory: None,
         };
         let runtime = Runtime::new(dayfly_embed::COMPONENT, Limits::default()).expect("it compiles");
         let broker = Arc::new(Bus::new(BusConfig::default()));

@@ -2,11 +2,9 @@
 //! serverless platform would do it.
 //!
 //! [`LocalPlatform`] owns the replicas and dispatches requests to them. [`LocalKeeper`] keeps
-//! enough of them alive, [`ClusterDataDirectory`] manages their data directories, and
-//! [`StatusLinePrinter`] prints the status line.
+//! enough of them alive, and [`StatusLinePrinter`] prints the status line.
 
 mod backend;
-mod data_directory;
 mod dispatch;
 mod keeper;
 mod platform;
@@ -18,7 +16,6 @@ mod termination;
 mod waking;
 
 pub use backend::LocalClusterBackend;
-pub use data_directory::{ClusterDataDirectory, replicas_in};
 pub use keeper::{LocalKeeper, LocalKeeperPolicy};
 pub use platform::{KillPolicy, LocalClusterSettings, LocalPlatform, Region};
 pub use report::StatusLinePrinter;

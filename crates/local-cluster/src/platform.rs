@@ -7,9 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dayfly_engine::world::system_now_ms;
-use dayfly_engine::{
-    Broker, BrokerError, CheckpointStore, Ended, Lease, Phase, Replica, ReplicaOptions, Report, Rng, Runtime,
-};
+use dayfly_engine::{Broker, BrokerError, Ended, Lease, Phase, Replica, ReplicaOptions, Report, Rng, Runtime};
 use dayfly_server::HttpServerError;
 use dayfly_server::metrics::{self, ResponseCounts, StatusMetrics};
 use tokio::runtime::Handle;
@@ -18,7 +16,6 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{error, warn};
 
-use super::data_directory::ClusterDataDirectory;
 use super::slot::{KillReason, ReplicaSlot};
 use super::stats::{ClientTrafficCounters, ClusterStats, RosterEntry};
 
@@ -44,15 +41,6 @@ pub struct LocalClusterSettings {
     pub queue_max: usize,
     /// Seeds the random lifetimes.
     pub seed: u64,
-    /// The data directory, if state is stored on disk.
-    pub data_directory: Option<Arc<ClusterDataDirectory>>,
-}
-
-impl LocalClusterSettings {
-    /// Returns whether state is saved to a directory or a bucket.
-    pub fn stores(&self) -> bool {
-        self.data_directory.is_some() || self.options.stores()
-    }
 }
 
 /// A group of replicas with the same region label.
@@ -160,13 +148,6 @@ impl LocalPlatform {
     pub(crate) fn lock(&self) -> MutexGuard<'_, LocalPlatformState> {
         // Ignoring poisoning is safe, because no code panics between related updates of the state.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) async fn checkpoint_store(&self, options: &ReplicaOptions) -> Option<Arc<dyn CheckpointStore>> {
-        let (data_directory, name) = (Arc::clone(self.settings.data_directory.as_ref()?), options.config.name.clone()?);
-        let checkpoint_store =
-            tokio::task::spawn_blocking(move || data_directory.checkpoint_store(&name)).await.ok()?;
-        Some(Arc::new(checkpoint_store))
     }
 
     /// Caches whether an awake replica has finished bootstrapping, so that this is still known

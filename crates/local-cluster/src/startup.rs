@@ -87,7 +87,7 @@ impl LocalPlatform {
     }
 
     async fn await_founder(&self, founder: &Replica) -> Result<(), StartError> {
-        if self.settings.stores() {
+        if self.settings.options.stores() {
             // Without the stored state, the other replicas would found an empty database.
             let _ = founder.watch().wait_for(|it| !it.recovering || matches!(it.phase, Phase::Ended(_))).await;
             self.await_bootstrap(std::slice::from_ref(founder)).await;
@@ -106,7 +106,7 @@ impl LocalPlatform {
 
     /// Explains what the first replica is waiting for.
     pub fn starting_reason(&self) -> &'static str {
-        match self.settings.stores() {
+        match self.settings.options.stores() {
             true => "the stored state is still being loaded",
             false => "the first replica is still starting",
         }
@@ -169,8 +169,7 @@ impl LocalPlatform {
 impl PendingReplicaStart {
     pub(crate) async fn run(mut self) -> Result<Option<Replica>, StartError> {
         let platform = Arc::clone(&self.platform);
-        let mut options = self.options.clone();
-        options.vault = platform.checkpoint_store(&options).await;
+        let options = self.options.clone();
         let replica = Replica::start(&platform.runtime, Arc::clone(&platform.broker), SystemWorld, options).await?;
         if !self.enroll(&replica) {
             replica.kill();

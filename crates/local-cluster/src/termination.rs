@@ -94,7 +94,7 @@ impl LocalPlatform {
         let sending =
             if unsent > 0 { format!("; {} not sent yet", counted(unsent as u64, "write")) } else { String::new() };
         let replicas = counted(living.len() as u64, "replica");
-        let storing = if self.settings.stores() { "to save state and " } else { "" };
+        let storing = if self.settings.options.stores() { "to save state and " } else { "" };
         let doing = format!("{storing}to send pending writes");
         (!living.is_empty()).then(|| format!("waiting for {replicas} {doing}{sending}"))
     }
@@ -106,7 +106,7 @@ impl LocalPlatform {
         // only once shutdown has begun. Use the `Report` if the query fails, as it does while the
         // replica is saving.
         let statuses: BTreeMap<String, StatusMetrics> = self.statuses().await.into_iter().collect();
-        let (stores, is_leaving) = (self.settings.stores(), self.lock().closed);
+        let (stores, is_leaving) = (self.settings.options.stores(), self.lock().closed);
         let (mut unstored, mut unsent) = (0, 0);
         for (name, report) in self.living() {
             unstored += usize::from(stores && !(is_leaving && report.stored_whole));

@@ -7,7 +7,7 @@
 //! concern, and `turn` runs them.
 //!
 //! A process is either `resident`, as in Node.js, or runs `on_demand`, as on Spin. `mode` chooses
-//! between the two, and `storage` between a `private` and a `shared` store.
+//! between the two, and `storage` between a directory and a `shared` key-value store.
 
 mod access;
 pub mod bindings {
@@ -24,6 +24,7 @@ mod broker;
 mod bucket;
 mod cache;
 pub mod clock;
+mod compaction;
 mod credentials;
 mod header_block;
 mod home;
@@ -32,7 +33,6 @@ mod link;
 mod message;
 mod mode;
 mod on_demand;
-mod private;
 mod recovery;
 mod requests;
 mod resident;

@@ -17,7 +17,7 @@ use crate::routes::{is_monitoring, is_wake};
 use crate::runtime::{HostRuntime, RuntimeDriverTypes};
 use crate::settings::{ProcessModel, RuntimeSettings};
 use crate::state::lifecycle::RuntimePhase;
-use crate::state::private::PrivateStore;
+use crate::state::saves::SaveQueue;
 use crate::state::shared::SharedStore;
 use crate::state::storage::Storage;
 
@@ -41,7 +41,7 @@ impl RuntimeSettings {
         match self.platform.process {
             _ if !self.confirm_rules.can_store => Storage::None,
             ProcessModel::Continuous | ProcessModel::Invocations => {
-                Storage::Private(Box::new(PrivateStore::new(cluster, self.confirms_stored())))
+                Storage::Directory(Box::new(SaveQueue::in_directory(cluster)))
             }
             ProcessModel::OnDemand => Storage::Shared(Box::new(SharedStore::new(cluster))),
         }

@@ -187,7 +187,7 @@ impl HostRuntime {
     fn has_unfinished_work(&mut self) -> bool {
         self.operations.values().any(PendingOperation::is_for_call)
             || self.driver.is_compacting()
-            || self.storage.shared().is_some_and(|store| store.compaction.is_active())
+            || self.storage.saves().is_some_and(|saves| saves.compaction.is_active())
             || (!self.driver.is_quiet() && has_urgent_work(&self.status()))
     }
 

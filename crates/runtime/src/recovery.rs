@@ -7,7 +7,7 @@ use dayfly_common::storage::recovery::{self, BootstrappedState, Damage};
 
 use crate::replica;
 use crate::runtime::HostRuntime;
-use crate::state::saves::LoadProgress;
+use crate::state::saves::{LoadProgress, SaveRequest};
 use crate::state::storage::Storage;
 
 struct ReplicaState;
@@ -53,22 +53,19 @@ impl HostRuntime {
         self.merge(loaded)?;
         // The journal lacks the recovered data, so no delta may be stored before a checkpoint.
         self.storage.saves_mut().into_iter().for_each(|saves| saves.is_behind = true);
-        self.storage.request_checkpoint();
+        self.storage.request_save(SaveRequest::Periodic);
         self.log("warn", "recovered the damaged data from a peer or the broker log");
         Ok(())
     }
 
     fn damage(&self, loaded: &LoadedValues) -> Vec<Damage> {
-        loaded.broken.iter().map(|key| Damage::corrupt(self.value_name(key))).collect()
+        loaded.damage(|key| self.value_name(key))
     }
 
     /// Returns the name by which a user finds a stored value.
     pub(crate) fn value_name(&self, key: &str) -> String {
         match &self.storage {
-            Storage::Private(store) => {
-                let directory = self.settings.values.text_given(&table::DATA).unwrap_or(".");
-                format!("{directory}/{}", store.saves.client.stored_name(key))
-            }
+            Storage::Directory(_) => format!("{}/{key}", self.settings.values.text_given(&table::DATA).unwrap_or(".")),
             Storage::None | Storage::Shared(_) => format!("the stored value {key}"),
         }
     }

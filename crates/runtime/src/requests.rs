@@ -85,7 +85,8 @@ impl HostRuntime {
             (true, true) => self.can_run_tasks() && may_be_stale(method, path, headers) && self.driver.is_fresh(now()),
         };
         let is_recent = || !self.driver.is_polling() || self.driver.is_recent(now());
-        is_plain && is_next && !self.storage.uses_journal() && !self.lifecycle.is_leaving && is_current() && is_recent()
+        let awaits_save = self.settings.confirms_stored() || self.storage.stores_every_write();
+        is_plain && is_next && !awaits_save && !self.lifecycle.is_leaving && is_current() && is_recent()
     }
 
     /// Passes the requests that have arrived to the driver. Returns whether there were any.

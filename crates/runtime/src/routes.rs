@@ -9,6 +9,7 @@ use crate::message::PlainResponse;
 use crate::replica::api::Request;
 use crate::runtime::HostRuntime;
 use crate::state::lifecycle::RuntimePhase;
+use crate::state::saves::SaveRequest;
 
 const SAVE_PATH: &str = "/v1/save";
 /// An alias of the route for wake requests.
@@ -99,7 +100,7 @@ impl HostRuntime {
         }
         match self.reject_save(request) {
             Some(response) => self.respond(id, response),
-            None => self.storage.force_save(id),
+            None => self.storage.request_save(SaveRequest::Forced(id)),
         }
     }
 

@@ -2,9 +2,9 @@
 
 pub mod access;
 pub mod budget;
+pub mod compaction;
 pub mod lifecycle;
 pub mod output;
-pub mod private;
 pub mod requests;
 pub mod saves;
 pub mod shared;

@@ -1,17 +1,19 @@
 //! Loads and saves checkpoints, and holds output until the state that it shows is stored.
 //! `dayfly_common::storage` defines the layout and its compaction.
 
+use std::rc::Rc;
+
 use dayfly_common::http::HostError;
 use dayfly_common::storage::{LoadedValues, recovery};
 use dayfly_driver::Disclosure;
 use serde_json::json;
 
-use crate::clock::{self, steady};
+use crate::clock::{self, now, steady};
 use crate::message::PlainResponse;
 use crate::replica::types::Frame;
-use crate::replica::{access, checkpoint, journal};
+use crate::replica::{access, checkpoint, journal, shared_store};
 use crate::runtime::{HostRuntime, PendingOperation};
-use crate::state::saves::{FinishedSave, HeldOutput, LoadProgress, SaveKind};
+use crate::state::saves::{FinishedSave, HeldOutput, LoadProgress, SaveQueue, SaveRequest, StorageJobResult};
 use crate::state::storage::Storage;
 use crate::wit::Outcome;
 
@@ -22,11 +24,7 @@ impl HostRuntime {
     pub(crate) fn advance_storage(&mut self) -> bool {
         self.announce_load();
         let has_recovered = self.advance_recovery();
-        let has_finished = match self.storage {
-            Storage::None => false,
-            Storage::Private(_) => self.advance_private_store(),
-            Storage::Shared(_) => self.advance_shared_store(),
-        };
+        let has_finished = self.advance_saves() | self.advance_shared_store() | self.advance_compaction();
         for (command, slot) in self.storage.saves().map(|saves| saves.client.take_commands()).unwrap_or_default() {
             self.begin_operation(PendingOperation::Store(slot), command);
         }
@@ -36,7 +34,9 @@ impl HostRuntime {
     /// Publishes frames in order.
     pub(crate) fn publish(&mut self, frames: Vec<Frame>) {
         match self.storage {
-            Storage::None | Storage::Private(_) => frames.into_iter().for_each(|frame| self.link.publish(frame, None)),
+            Storage::None | Storage::Directory(_) => {
+                frames.into_iter().for_each(|frame| self.link.publish(frame, None))
+            }
             Storage::Shared(_) => self.publish_once_stored(frames),
         }
     }
@@ -44,7 +44,7 @@ impl HostRuntime {
     /// Returns whether a request must wait until the store has been read. It is then queued again.
     pub(crate) fn awaits_store(&mut self, id: u32) -> bool {
         match self.storage {
-            Storage::None | Storage::Private(_) => false,
+            Storage::None | Storage::Directory(_) => false,
             Storage::Shared(_) => self.awaits_missed_writes(id),
         }
     }
@@ -59,21 +59,58 @@ impl HostRuntime {
         }
     }
 
+    /// Begins or continues a load or a save. Returns whether one has finished.
+    fn advance_saves(&mut self) -> bool {
+        if self.storage.saves_mut().is_some_and(SaveQueue::begin_load) {
+            self.storage.shared().into_iter().for_each(|store| store.missed.note_load(steady()));
+        }
+        let (may_save, is_shared) = (self.prepare_shared_delta(), self.storage.shared().is_some());
+        let Some(saves) = self.storage.saves_mut() else { return false };
+        if may_save && saves.has_changes_due() {
+            saves.begin_save(is_shared, self.driver.is_complete());
+        }
+        match saves.poll() {
+            None => return false,
+            Some(StorageJobResult::Unchanged(held)) => held.into_iter().for_each(|output| self.emit(output, None)),
+            Some(StorageJobResult::Saved(save)) => self.finish_save(save),
+            Some(StorageJobResult::Loaded(loaded)) if is_shared => self.finish_shared_load(loaded),
+            Some(StorageJobResult::Loaded(loaded)) => self.finish_directory_load(loaded),
+        }
+        true
+    }
+
     /// Releases the output that has waited for a save.
-    pub(crate) fn finish_save(&mut self, FinishedSave { kind, result, mut held }: FinishedSave) {
+    fn finish_save(&mut self, FinishedSave { result, mut held }: FinishedSave) {
+        if let (Ok(Some(stamp)), Some(store)) = (&result, self.storage.shared()) {
+            store.siblings.last_stamp = Some(stamp.clone());
+        }
         let (Some(saves), error) = (self.storage.saves_mut(), result.err()) else { return };
-        if kind != SaveKind::Compaction {
-            saves.is_behind = error.is_some();
-            if error.is_some() {
-                // Another attempt would double the wait for a store that does not respond.
-                held.append(&mut saves.held);
-            }
+        saves.is_behind = error.is_some();
+        if error.is_some() {
+            // Another attempt would double the wait for a store that does not respond.
+            held.append(&mut saves.held);
+        } else if saves.compaction.next_at.is_none() && saves.checkpoints.wants_step_after_save() {
+            saves.compaction.schedule();
         }
         let (name, earlier_error) = (saves.name, std::mem::replace(&mut saves.error, error.clone()));
         if let (Some(reason), None) = (&error, earlier_error) {
             self.log("error", format!("cannot save the state to {name}: {reason}"));
         }
         held.into_iter().for_each(|output| self.emit(output, error.as_deref()));
+    }
+
+    fn finish_directory_load(&mut self, loaded: Result<LoadedValues, String>) {
+        let is_empty = loaded.as_ref().is_ok_and(|it| it.chunks().next().is_none() && it.broken.is_empty());
+        let is_damaged = loaded.as_ref().is_ok_and(|it| !it.broken.is_empty());
+        if (is_empty || is_damaged) && self.lifecycle.pending_start.is_some() {
+            return self.abandon_start_without_broker();
+        }
+        if !is_empty && self.settings.shared.durability.log_bytes > 0 {
+            self.driver.doubt_log();
+        }
+        if let Err(reason) = self.finish_load(loaded) {
+            self.stop(Some(reason));
+        }
     }
 
     /// Merges the stored state, after starting the replica if its start has waited for the load.
@@ -95,23 +132,50 @@ impl HostRuntime {
     pub(crate) fn merge(&mut self, LoadedValues { parts, deltas, writes, .. }: LoadedValues) -> Result<(), String> {
         let Some(checkpoints) = self.storage.saves().map(|saves| saves.checkpoints.clone()) else { return Ok(()) };
         self.load_chunks(parts)?;
-        // A replica that is already running may have unsaved changes, so it saves everything.
-        let is_new = self.driver.wakes() == 0;
-        checkpoints.note_version(if is_new { checkpoint::save(u64::MAX).version } else { 0 });
         self.load_chunks(deltas)?;
         clock::advance();
         if !writes.is_empty() {
             self.take(checkpoint::replay(&writes, false));
         }
-        if is_new && self.storage.uses_journal() {
+        // A replica that is already running may have unsaved changes, so it saves everything.
+        let is_new = self.driver.wakes() == 0;
+        checkpoints.note_version(if is_new { checkpoint::save(u64::MAX).version } else { 0 });
+        if is_new {
             journal::reset();
         }
         if access::needs_resealing()? {
             checkpoints.replace_all();
-            self.storage.request_checkpoint();
         }
-        self.storage.saves_mut().into_iter().for_each(|saves| saves.load = LoadProgress::Loaded);
+        if let Some(saves) = self.storage.saves_mut() {
+            saves.load = LoadProgress::Loaded;
+            saves.compaction.note_loaded(&checkpoints);
+        }
         Ok(())
+    }
+
+    /// Joins what other instances have stored, such as writes that they could not publish.
+    pub(crate) fn merge_reread(&mut self, loaded: LoadedValues) {
+        let Some(saves) = self.storage.saves_mut() else { return };
+        if let Some(unloaded) = &mut saves.recovering {
+            return unloaded.extend(loaded);
+        }
+        let (checkpoints, LoadedValues { parts, deltas, writes, .. }) = (Rc::clone(&saves.checkpoints), loaded);
+        if parts.is_empty() && deltas.is_empty() && writes.is_empty() {
+            return;
+        }
+        for (key, chunk) in parts.iter().chain(&deltas) {
+            shared_store::note_part(chunk);
+            match checkpoint::load(chunk) {
+                Ok(effects) => self.take(effects),
+                // The next instance to start reports the rejected chunk.
+                Err(_) => checkpoints.preserve(key),
+            }
+        }
+        self.take(checkpoint::replay(&writes, false));
+        if self.driver.is_awake() {
+            // The heartbeat has the new state digest, which prompts peers to fetch those writes.
+            self.driver.wake(self.driver.awake_until_ms(), now());
+        }
     }
 
     fn load_chunks(&mut self, chunks: Vec<(String, Vec<u8>)>) -> Result<(), String> {
@@ -142,7 +206,8 @@ impl HostRuntime {
 
     /// Fails the output that can no longer be saved, because the replica has discarded its state.
     pub(crate) fn fail_unstored_outputs(&mut self) {
-        self.storage.note_reset().into_iter().for_each(|output| self.emit(output, Some(STATE_DROPPED)));
+        let held = self.storage.saves_mut().map(SaveQueue::note_reset).unwrap_or_default();
+        held.into_iter().for_each(|output| self.emit(output, Some(STATE_DROPPED)));
         let mut unsaved = Vec::new();
         self.driver.retain_responses(|(id, _)| {
             let needs_save = self.requests.open.get(id).is_some_and(|open| open.confirmation.is_stored);
@@ -175,13 +240,25 @@ impl HostRuntime {
             (HeldOutput::Call(call), Some(reason)) => {
                 self.finish_call(call.id, Outcome::Failed(format!("the state could not be saved: {reason}")));
             }
-            (HeldOutput::Shared(output), error) => self.emit_shared(output, error),
-            (HeldOutput::Saved(id), None) => {
-                self.respond(id, PlainResponse::json(200, &json!({ "saved": [self.name] })))
+            (HeldOutput::Step(output), None) => self.commit_compaction_step(output),
+            (HeldOutput::Step(_), Some(reason)) => self.fail_compaction(reason),
+            (HeldOutput::Save(request), None) => self.continue_with_compaction(request),
+            (HeldOutput::Save(request), error) => self.finish_save_request(request, error),
+        }
+    }
+
+    pub(crate) fn finish_save_request(&mut self, request: SaveRequest, error: Option<&str>) {
+        match (request, error) {
+            (SaveRequest::Forced(id), None) => {
+                self.respond(id, PlainResponse::json(200, &json!({ "saved": [self.name] })));
             }
-            (HeldOutput::Saved(id), Some(reason)) => {
+            (SaveRequest::Forced(id), Some(reason)) => {
                 self.respond(id, HostError::retryable("not_stored", format!("the save failed: {reason}")));
             }
+            (SaveRequest::Periodic | SaveRequest::Final, _) => self.driver.saved(error.is_none(), now()),
+        }
+        if let (SaveRequest::Final, Some(saves)) = (request, self.storage.saves_mut()) {
+            saves.is_final = false;
         }
     }
 }

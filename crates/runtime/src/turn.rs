@@ -11,6 +11,7 @@ use crate::replica::outbox::{self, Receipt, Verdict};
 use crate::replica::{bursts, checkpoint, inbox, leases, lifecycle, log_check, resends};
 use crate::runtime::{HostRuntime, RuntimeDriverTypes};
 use crate::state::lifecycle::RuntimePhase;
+use crate::state::saves::SaveRequest;
 use crate::wit::{Command, Turn};
 
 /// Maximum number of passes per `poll`, so that the host can do its I/O in between.
@@ -96,6 +97,7 @@ impl HostRuntime {
             self.deferred_requests_due().filter(|_| is_serving),
             self.watches.due().filter(|_| is_serving),
             self.storage.due(is_serving),
+            self.compaction_due(),
             self.mode_due(),
             self.access.reread_at,
         ];
@@ -172,8 +174,8 @@ impl HostRuntime {
                 self.link.remote().into_iter().for_each(|link| link.read_log(self.driver.log_cursor(), random()));
             }
             Task::Load => self.storage.request_load(),
-            Task::Save => self.storage.request_checkpoint(),
-            Task::SaveAll => self.storage.request_final_checkpoint(),
+            Task::Save => self.storage.request_save(SaveRequest::Periodic),
+            Task::SaveAll => self.storage.request_save(SaveRequest::Final),
         }
     }
 

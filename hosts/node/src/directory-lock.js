@@ -4,11 +4,13 @@
 // kernel closes when the process dies. It then connects to the sockets of the others, so of two
 // replicas that start together, at least one sees the other. On Windows, the socket is a named
 // pipe, and an empty file of the same name stands for it in the directory.
+//
+// The `dayfly` binary locks the file `lock` instead, and then connects to the sockets too.
 
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { renameSync, rmSync, writeFileSync } from "node:fs";
-import { readdir, rm, symlink } from "node:fs/promises";
+import { readdir, readFile, rm, stat, symlink } from "node:fs/promises";
 import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -81,7 +83,7 @@ async function announce(directory, short, { isShared, released }) {
   released.addEventListener("abort", withdraw);
   try {
     await listen(server.unref(), short, name);
-    const holder = await findHolder(short, name, isShared);
+    const holder = (await findHolder(short, name, isShared)) ?? (await findBinary(directory));
     if (holder !== undefined) withdraw();
     return holder;
   } catch (error) {
@@ -122,6 +124,22 @@ async function findHolder(directory, own, isShared) {
     const isAlive = await isListening(socketPath(directory, name));
     if (!isAlive) await rm(join(directory, name), { force: true }).catch(() => {});
     else if (!isShared || mode !== "shared") return pid;
+  }
+}
+
+/** Returns the process id of a `dayfly` binary that holds the directory. */
+async function findBinary(/** @type {string} */ directory) {
+  const path = join(directory, "lock");
+  try {
+    // On Windows, a locked file cannot be read.
+    const [pid] = /^\d+/.exec(await readFile(path, "utf8")) ?? [];
+    if (!pid || IS_WINDOWS) return undefined;
+    if (process.platform !== "linux") return process.kill(Number(pid), 0) && pid;
+    // In a container, a new process may have the id of the one that wrote the file.
+    const { ino } = await stat(path, { bigint: true });
+    return new RegExp(`FLOCK .* WRITE (\\d+) \\S+:${ino} `).exec(await readFile("/proc/locks", "utf8"))?.[1];
+  } catch (/** @type {any} */ error) {
+    return error.code === "EBUSY" ? "dayfly.exe" : undefined;
   }
 }
 

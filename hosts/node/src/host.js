@@ -277,10 +277,16 @@ export class Host extends EventEmitter {
         return this.#complete(val[0], readValue(val[1]));
       case "store-list":
         return this.#complete(val, this.#store.list());
+      case "store-list-in":
+        return this.#complete(val[0], this.#store.listIn(val[1]));
       case "store-get":
         return this.#complete(val[0], this.#store.get(val[1]));
       case "store-put":
         return this.#complete(val[0], this.#store.put(val[1], val[2]));
+      case "store-append":
+        return this.#complete(val[0], this.#store.append(val[1], val[2]));
+      case "store-rename":
+        return this.#complete(val[0], this.#store.rename(val[1], val[2]));
       case "store-delete":
         return this.#complete(val[0], this.#store.delete(val[1]));
       case "log":

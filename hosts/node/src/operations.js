@@ -1,8 +1,10 @@
 // The file operations that the runtime component requests.
 
 import { randomUUID } from "node:crypto";
-import { lstat, mkdir, open, readdir, readFile, rename, rm, writeFile } from "node:fs/promises";
-import { join } from "node:path";
+import { accessSync, appendFileSync, closeSync, constants, fdatasync, openSync } from "node:fs";
+import { lstat, mkdir, open, readdir, readFile, rename, rm, rmdir, writeFile } from "node:fs/promises";
+import { dirname, join } from "node:path";
+import { promisify } from "node:util";
 import { isUnsupported, lockDirectory } from "./directory-lock.js";
 
 /** @typedef {{tag: string, val?: unknown}} Outcome `outcome` in wit/runtime/runtime.wit. */
@@ -15,6 +17,8 @@ const KEY_PREFIX = "dayfly+";
 const ABANDONED_MS = 600_000;
 /** A shorter wait for the directory is not logged. */
 const QUIET_WAIT_MS = 2000;
+
+const flushData = promisify(fdatasync);
 
 /** Stores each value in a file. */
 export class DirectoryStore {
@@ -56,7 +60,13 @@ export class DirectoryStore {
   async list() {
     await mkdir(this.#directory, { recursive: true, mode: 0o700 });
     await (this.#prepared ??= this.#prepare());
-    return { tag: "keys", val: (await readdir(this.#directory)).filter((name) => !name.endsWith(PARTIAL)) };
+    return this.listIn("");
+  }
+
+  async listIn(/** @type {string} */ subdirectory) {
+    const entries = await readdir(join(this.#directory, subdirectory), { withFileTypes: true }).catch(unlessMissing);
+    const names = (entries ?? []).map((entry) => entry.name + (entry.isDirectory() ? "/" : ""));
+    return { tag: "keys", val: names.filter((name) => !name.endsWith(PARTIAL)) };
   }
 
   get(/** @type {string} */ key) {
@@ -83,8 +93,30 @@ export class DirectoryStore {
     return DONE;
   }
 
+  /** Only the flush waits for the disk. The other calls are faster than a trip to the thread pool. */
+  async append(/** @type {string} */ key, /** @type {Uint8Array} */ bytes) {
+    const path = join(this.#directory, key);
+    const file = openSync(path, constants.O_WRONLY | constants.O_APPEND);
+    try {
+      appendFileSync(file, bytes);
+      await flushData(file);
+    } finally {
+      closeSync(file);
+    }
+    accessSync(path);
+    return DONE;
+  }
+
+  async rename(/** @type {string} */ from, /** @type {string} */ to) {
+    await rename(join(this.#directory, from), join(this.#directory, to)).catch(unlessMissing);
+    return DONE;
+  }
+
   async delete(/** @type {string} */ key) {
-    await rm(join(this.#directory, key), { force: true });
+    const path = join(this.#directory, key);
+    await rm(path, { force: true });
+    // This fails until the subdirectory is empty.
+    if (key.includes("/")) await rmdir(dirname(path)).catch(() => {});
     return DONE;
   }
 
@@ -93,14 +125,7 @@ export class DirectoryStore {
    * read-only.
    */
   async #prepare() {
-    const names = await readdir(this.#directory);
-    if (await belongsToBinary(this.#directory, names)) {
-      throw new Error(
-        `${this.#directory} holds the data of the dayfly binary, which this package cannot open: set data to ` +
-          "another directory, and copy the data with `dayfly export` and `dayfly import`",
-      );
-    }
-    for (const name of names) {
+    for (const name of await readdir(this.#directory)) {
       if (!name.startsWith(KEY_PREFIX) || !name.endsWith(PARTIAL)) continue;
       const file = await lstat(join(this.#directory, name)).catch(() => undefined);
       if (file && Date.now() - file.mtimeMs > ABANDONED_MS) await this.delete(name);
@@ -129,12 +154,8 @@ export class DirectoryStore {
   }
 }
 
-/**
- * Returns whether a directory with these entries has the binary's files, and none of this package.
- */
-async function belongsToBinary(/** @type {string} */ directory, /** @type {string[]} */ names) {
-  if (!names.includes("lock") || names.some((name) => name.startsWith(KEY_PREFIX))) return false;
-  return (await readdir(directory, { recursive: true })).some((name) => name.endsWith(".part"));
+function unlessMissing(/** @type {any} */ error) {
+  if (error.code !== "ENOENT") throw error;
 }
 
 export async function readValue(/** @type {string} */ path) {

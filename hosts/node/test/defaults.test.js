@@ -1,8 +1,10 @@
 // Acknowledged writes survive a kill with default settings.
 
 import assert from "node:assert/strict";
-import { spawnSync } from "node:child_process";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
 import { existsSync } from "node:fs";
+import { createInterface } from "node:readline";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { start } from "../../../clients/js/test/servers.js";
@@ -35,16 +37,25 @@ test("the server creates no directory for :memory:", async (t) => {
   assert.ok(!existsSync(`${cwd}/dayfly-data`) && !existsSync(`${cwd}/:memory:`));
 });
 
-test("the server and the binary reject each other's directory, and leave it intact", async (t) => {
+test("the server and the binary take turns in one directory", async (t) => {
+  const cwd = scratchDirectory();
+  for (const [at, command] of [BINARY, PACKAGE, BINARY, PACKAGE].entries()) {
+    assert.equal(await countOnce(t, cwd, {}, command), at + 1);
+  }
+});
+
+test("the server and the binary wait for each other's lock", async (t) => {
   for (const [owner, other] of [
     [PACKAGE, BINARY],
     [BINARY, PACKAGE],
   ]) {
-    const cwd = scratchDirectory();
-    assert.equal(await countOnce(t, cwd, {}, owner), 1);
-    const { status, stderr } = spawnSync(...other, { cwd, env: ENV, encoding: "utf8", timeout: 60_000 });
-    assert.equal(status, 1);
-    assert.match(stderr, /dayfly-data holds the data of the .* cannot open/);
-    assert.equal(await countOnce(t, cwd, {}, owner), 2);
+    // The path is too long for the address of a socket.
+    const options = { env: { ...ENV, DAYFLY_DATA: `${scratchDirectory()}/${"long".repeat(30)}` } };
+    const first = await start(t, ...owner, options);
+    await (await fetch(`${first.url}/v1/data/gcounter/n`, { method: "POST", body: '{"increment":1}' })).text();
+    const second = spawn(...other, { ...options, stdio: ["ignore", "ignore", "pipe"] });
+    t.after(() => second.kill("SIGKILL"));
+    const [warning] = await once(createInterface(second.stderr), "line");
+    assert.match(warning, new RegExp(`in use by process ${first.pid}`));
   }
 });

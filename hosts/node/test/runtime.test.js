@@ -139,7 +139,7 @@ test("confirm=stored reveals only what survives a kill", () => {
   const restored = () => new VirtualHost(STORED, new Map(host.store)).send(COUNTER).json.value;
   for (let i = 0; i < 100; i++) assert.equal(host.send(COUNTER, INCREMENT).status, 200);
   assert.equal(restored(), 100);
-  assert.ok(host.store.size < 40, "deltas are compacted");
+  assert.equal(host.store.size, 1, "deltas are appended");
   const stream = host.send(COUNTER, STREAM);
   host.isStoreFull = true;
   const errors = [host.send(COUNTER, INCREMENT), host.send(COUNTER), host.send("/readyz")];
@@ -156,7 +156,12 @@ test("a compaction that hangs or fails neither delays nor fails requests", () =>
   const host = new VirtualHost(STORED);
   host.holdsDeletions = true;
   for (let round = 0; round < 3; round++) {
-    for (let i = 0; i < 40; i++) assert.equal(host.send(COUNTER, INCREMENT).status, 200);
+    for (let i = 0; i < 40; i++) {
+      assert.equal(host.send(COUNTER, INCREMENT).status, 200);
+      assert.equal(host.send("/v1/data/lwwregister/k", { body: { set: "x".repeat(15_000) } }).status, 200);
+    }
+    // The lock of a failed step has to expire.
+    host.run(2500);
     const deletions = host.take("store-delete");
     assert.notEqual(deletions.length, 0);
     assert.equal(new Set(deletions.map(([, key]) => key)).size, deletions.length, "one compaction at a time");
@@ -174,7 +179,7 @@ test("data of another cluster or key stops the start and stays untouched", () =>
   const before = new Map(host.store);
   const restart = (/** @type {object} */ settings) => new VirtualHost({ ...STORED, ...settings }, host.store);
   assert.match(restart(keys("b")).take("stopped")[0], /key/);
-  assert.match(restart({ cluster: "other" }).take("stopped")[0], /empty directory/);
+  assert.match(restart({ cluster: "other" }).take("stopped")[0], /data of the cluster local/);
   assert.deepEqual(host.store, before);
   assert.equal(restart(keys("a")).send(COUNTER).json.value, 1);
 });

@@ -147,6 +147,16 @@ export class VirtualHost {
         if (this.isStoreFull) return this.complete(val[0], "failed", "the disk is full");
         this.store.set(val[1], val[2]);
         return this.complete(val[0], "done");
+      case "store-append": {
+        const file = this.store.get(val[1]);
+        if (!file) return this.complete(val[0], "failed", "the file does not exist");
+        this.store.set(val[1], Buffer.concat([file, this.isStoreFull ? val[2].subarray(0, 20) : val[2]]));
+        return this.isStoreFull ? this.complete(val[0], "failed", "the disk is full") : this.complete(val[0], "done");
+      }
+      case "store-rename":
+        if (this.store.has(val[1])) this.store.set(val[2], this.store.get(val[1]));
+        this.store.delete(val[1]);
+        return this.complete(val[0], "done");
       case "store-delete":
         if (this.holdsDeletions) return this.commands.push({ tag, val });
         this.store.delete(val[1]);

@@ -75,6 +75,7 @@ fn open_trials(fixture: &Fixture) -> Vec<Trial> {
     let mut trials = vec![
         trial("up_opens_the_directory", &OpenTime::ALL, open::directory_by_up),
         trial("node_opens_each_replica_directory", &[OpenTime::SameDay], open::directory_by_node),
+        trial("npm_package_migrates_the_directory", &[OpenTime::SameDay], open::directory_by_npm_package),
         trial("node_recovers_from_the_log", &OpenTime::ALL, open::log),
         trial("spin_starts_from_its_store", &OpenTime::ALL, open::spin),
     ];

@@ -49,6 +49,20 @@ pub fn directory_by_up(fixture: &Fixture, moment: OpenTime) -> Result<()> {
     program.shut_down().map(|_| ())
 }
 
+/// Migrates the directory of `dayfly up` with the npm package, and opens the result with the binary.
+pub fn directory_by_npm_package(fixture: &Fixture, moment: OpenTime) -> Result<()> {
+    let (data, cluster) = (TemporaryCopy::of(&fixture.stored("data"))?, fixture.cluster("data"));
+    let replica =
+        embedded::start(&cluster, "alone", &fixture.with_key(&["--data", data.path()?, "--broker-log=false"]))?;
+    replica.await_ready()?;
+    fixture.compare(replica.url(), moment)?;
+    replica.leave()?;
+    ensure!(!fs::read_dir(data.path()?)?.any(|entry| entry.is_ok_and(|it| it.path().is_dir())), "old files are left");
+    let program = UpProcess::up(&fixture.with_key(&["--data", data.path()?, "--cluster", &cluster]))?;
+    verify_cluster(fixture, "data", program.url(), moment)?;
+    program.shut_down().map(|_| ())
+}
+
 /// Opens the bucket with `dayfly up --data s3://…`, and verifies its contents.
 pub fn bucket(fixture: &Fixture, moment: OpenTime) -> Result<()> {
     let (s3, cluster) = (S3::start(fixture.pairs("bucket.jsonl")?)?, fixture.cluster("bucket"));

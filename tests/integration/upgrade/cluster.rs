@@ -10,7 +10,7 @@ use dayfly_conformance::expectation::percent_encode;
 use dayfly_core::frame::{Frame, FrameBody, RepairQuery};
 use dayfly_engine::contract::{Config, Request, Response};
 use dayfly_engine::world::system_now_ms;
-use dayfly_engine::{Lease, MemoryStore, Phase, Replica, ReplicaOptions, SystemWorld, default_config};
+use dayfly_engine::{DataDirectory, Lease, Phase, Replica, ReplicaOptions, SystemWorld, default_config};
 use dayfly_test_support::poll::TIMEOUT;
 use dayfly_tests::gate::FaultInjectingBus;
 use dayfly_tests::status::{CombiningStatusFields, LogStatusFields};
@@ -122,25 +122,20 @@ impl<'e> MixedCluster<'e> {
         self.start_with(side, is_founder, None).await
     }
 
-    /// Starts a replica that uses the given checkpoint store, and waits until it has bootstrapped.
-    pub async fn start_stored(&mut self, side: Side, checkpoints: &Arc<MemoryStore>) -> Result<Replica> {
+    /// Starts a replica that uses the given directory, and waits until it has bootstrapped.
+    pub async fn start_stored(&mut self, side: Side, directory: &DataDirectory) -> Result<Replica> {
         let is_founder = self.started == 0;
-        self.start_with(side, is_founder, Some(Arc::clone(checkpoints))).await
+        self.start_with(side, is_founder, Some(directory.clone())).await
     }
 
-    async fn start_with(
-        &mut self,
-        side: Side,
-        is_founder: bool,
-        checkpoints: Option<Arc<MemoryStore>>,
-    ) -> Result<Replica> {
+    async fn start_with(&mut self, side: Side, is_founder: bool, directory: Option<DataDirectory>) -> Result<Replica> {
         self.started += 1;
         let name = format!("{}-{}", side.name(), self.started);
         let bootstrap_ms = if is_founder { 0 } else { self.config.bootstrap_ms };
         let config = Config { name: Some(name.clone()), bootstrap_ms, ..self.config.clone() };
         let mut options = ReplicaOptions::standing(config);
         options.lease = Lease::Standing { lease_ms: AWAKE_PERIOD_MS };
-        options.vault = checkpoints.map(|checkpoints| checkpoints as Arc<_>);
+        options.directory = directory;
         options.confirm_ms = TIMEOUT.as_millis() as u64;
         let runtime = self.earlier.runtime(side)?;
         let replica = Replica::start(&runtime, Arc::new(self.gate.clone()), SystemWorld, options).await?;

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use dayfly_engine::contract::Config;
-use dayfly_engine::{MemoryStore, Replica};
+use dayfly_engine::{DataDirectory, Replica};
+use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::eventually;
 use serde_json::json;
 use tokio::runtime::Runtime as Tokio;
@@ -235,12 +236,13 @@ pub fn combiners(earlier: &EarlierComponent) -> Result<()> {
 /// Passes a checkpoint from one version to the other and back, with no peer running.
 pub fn checkpoints(earlier: &EarlierComponent, first: Side) -> Result<()> {
     block_on(async {
-        let checkpoints = Arc::new(MemoryStore::default());
+        let path = ScratchPath::new("upgrade");
+        let directory = DataDirectory::open(&*path)?;
         let mut written = WorkloadProgress::new();
         for side in [first, first.other(), first] {
             // Use a new broker each time, so that the data can only come from the checkpoint.
             let mut cluster = MixedCluster::new(earlier, config());
-            let replica = cluster.start_stored(side, &checkpoints).await?;
+            let replica = cluster.start_stored(side, &directory).await?;
             compare(&cluster, &written).await?;
             write(&cluster, &mut written, &[&replica], MANY / 2).await?;
             cluster.leave(&replica).await?;

@@ -150,8 +150,10 @@ impl Store {
     /// Starts a new checkpoint version and returns the previous one, to be passed to a later
     /// [`Store::changed_since`].
     pub fn end_save_version(&mut self) -> u64 {
-        let ended = self.save_version;
-        self.save_version = ended.checked_add(1).expect("overflow takes 136 years at one checkpoint per second");
+        // Stored writes can use up the versions within weeks. Later changes then share the last
+        // one, and are merely saved more often than needed.
+        let ended = self.save_version.min(u32::MAX - 1);
+        self.save_version = ended + 1;
         ended.into()
     }
 

@@ -88,6 +88,12 @@ fn append(bytes: &mut Vec<u8>, part: &BundlePart) {
     bytes.extend_from_slice(&part.chunk);
 }
 
+/// Returns the key of the first part of a bundle that may be corrupt, if it names a writer.
+pub(super) fn first_key(bytes: &[u8]) -> Option<&str> {
+    let key = std::str::from_utf8(bytes.get(2..2 + usize::from(*bytes.get(1)?))?).ok()?;
+    key.split_once('-').is_some_and(|(writer, _)| u128::from_str_radix(writer, 16).is_ok()).then_some(key)
+}
+
 /// Decodes a bundle. Returns `None` if it is corrupt or has an unknown version.
 pub fn decode(bytes: &[u8]) -> Option<Vec<BundlePart>> {
     let (version, mut rest) = bytes.split_first()?;

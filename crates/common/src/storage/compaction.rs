@@ -1,6 +1,5 @@
-//! Plans the compaction of checkpoints in stores that replicas share without locks: object stores,
-//! and Spin's key-value store. It decides what to write and what to delete. The caller does the
-//! I/O.
+//! Plans the compaction of checkpoints in an object store that replicas share without locks. It
+//! decides what to write and what to delete. The caller does the I/O.
 //!
 //! The state is split into parts, each covering some of one writer's dots, and a stored blob holds
 //! several parts. Blobs are never overwritten. A replica deletes a blob only after it has merged
@@ -9,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::bundle::{BUNDLE_BYTES_MAX, BundlePart};
+use super::bundle::BundlePart;
 
 /// How many small blobs may accumulate before they are merged. A starting replica needs one request
 /// per blob, so many small blobs slow down startup.
@@ -28,28 +27,7 @@ pub fn writers_of(parts: &[BundlePart]) -> Writers {
     parts.iter().map(|part| part.writer().to_owned()).collect()
 }
 
-/// Compaction thresholds for one kind of store.
-#[derive(Clone, Copy)]
-pub struct Tuning {
-    /// Returns the number of outdated bytes to tolerate for a live state of the given size.
-    waste_max: fn(usize) -> usize,
-    /// The size at which a rewrite is split into several blobs, or `None` for no limit.
-    blob_bytes_max: Option<usize>,
-}
-
-impl Tuning {
-    /// Thresholds for object stores, where size is unlimited but each request is billed.
-    pub const OBJECT_STORE: Self = Self { waste_max: |live| live / 2 + SMALL_BYTES_MIN, blob_bytes_max: None };
-
-    /// Thresholds for key-value stores, which limit the size of a value. Each start reads all
-    /// values, so a small state is rewritten as soon as a little of the stored data is outdated.
-    pub const KEY_VALUE: Self = Self {
-        waste_max: |live| if live <= BUNDLE_BYTES_MAX / 2 { live / 32 } else { live + (1 << 20) },
-        blob_bytes_max: Some(BUNDLE_BYTES_MAX),
-    };
-}
-
-/// A stored object or value.
+/// A stored object.
 pub struct Blob<'a, K> {
     /// The caller's identifier for the blob.
     pub key: K,
@@ -63,9 +41,6 @@ pub struct Blob<'a, K> {
 pub struct LiveState<'a> {
     /// The stored size of each part of the state, by its key.
     pub part_bytes: &'a BTreeMap<String, usize>,
-    /// The size of the unsaved changes, which the caller is about to store whether or not it
-    /// compacts.
-    pub unsaved_bytes: usize,
     /// The ids of dead writers that have been folded. Blobs that contain their data are outdated.
     pub retired: &'a Writers,
 }
@@ -76,7 +51,7 @@ pub struct Compaction<K> {
     /// The parts to store again from the replica's state, which drops outdated entries.
     pub rewrite: Rewrite,
     /// The key and size of each blob to concatenate into one. `Some` if concatenating is much
-    /// cheaper than carrying out `rewrite`, and the store does not limit blob size.
+    /// cheaper than carrying out `rewrite`.
     pub concatenate: Option<Vec<(K, usize)>>,
 }
 
@@ -95,25 +70,17 @@ impl<K: Clone + Ord> Compaction<K> {
 
     /// Returns a compaction plan if the store holds too many outdated bytes, small blobs that
     /// should be merged, or data of a folded writer.
-    pub fn due(tuning: Tuning, blobs: &[Blob<'_, K>], state: &LiveState<'_>) -> Option<Self> {
+    pub fn due(blobs: &[Blob<'_, K>], state: &LiveState<'_>) -> Option<Self> {
         let live: usize = state.part_bytes.values().sum();
         let stored: usize = blobs.iter().map(|blob| blob.bytes).sum();
-        if stored + state.unsaved_bytes > live + (tuning.waste_max)(live) {
+        if stored > live + live / 2 + SMALL_BYTES_MIN {
             return Some(Self::FULL);
         }
-        let (small, tolerated) = match tuning.blob_bytes_max {
-            // If the store limits blob size, compaction splits its output into blobs that may be
-            // small themselves, so a cap on the number of small blobs could trigger compaction
-            // forever. Merge blobs of similar size instead.
-            Some(bytes_max) => (lowest_tiers(blobs, state.unsaved_bytes, bytes_max / 2), 0),
-            None => {
-                let small_bytes = (live / SMALL_MAX).max(SMALL_BYTES_MIN);
-                (blobs.iter().filter(|blob| blob.bytes < small_bytes).collect(), SMALL_MAX)
-            }
-        };
+        let small_bytes = (live / SMALL_MAX).max(SMALL_BYTES_MIN);
+        let small = Vec::from_iter(blobs.iter().filter(|blob| blob.bytes < small_bytes));
         let outdated: Vec<_> =
             blobs.iter().filter(|blob| blob.writers.is_some_and(|it| !it.is_disjoint(state.retired))).collect();
-        if small.len() <= tolerated && outdated.is_empty() {
+        if small.len() <= SMALL_MAX && outdated.is_empty() {
             return None;
         }
         let rewrite =
@@ -173,18 +140,4 @@ fn smallest<K: Clone + Ord>(mut blobs: Vec<&Blob<'_, K>>) -> Vec<(K, usize)> {
     }
     picked.sort_unstable();
     picked
-}
-
-/// Picks blobs to merge, smallest first, as in size-tiered compaction. Stops at the first blob that
-/// exceeds `bytes_max`, or twice the sum of `written` and the blobs picked so far. This keeps the
-/// number of small blobs logarithmic.
-fn lowest_tiers<'b, 'a, K>(blobs: &'b [Blob<'a, K>], mut written: usize, bytes_max: usize) -> Vec<&'b Blob<'a, K>> {
-    let mut blobs = Vec::from_iter(blobs);
-    blobs.sort_by_key(|blob| blob.bytes);
-    let fits = |blob: &&Blob<'a, K>| {
-        let fits = blob.bytes <= bytes_max.min(2 * written);
-        written += blob.bytes;
-        fits
-    };
-    blobs.into_iter().take_while(fits).collect()
 }

@@ -11,8 +11,8 @@ const CHECKSUM_MARK: &str = "-crc";
 const CHECKSUM_DIGITS: usize = 8;
 
 /// Returns the stamp of a value.
-pub(super) fn of_value(instance: &str, counter: u64, value: &[u8]) -> String {
-    format!("{instance}-{counter:x}{CHECKSUM_MARK}{}", checksum(value))
+pub(super) fn of_value(id: &str, value: &[u8]) -> String {
+    format!("{id}{CHECKSUM_MARK}{}", checksum(value))
 }
 
 /// Returns whether a value matches the checksum in its key, or the key has none.

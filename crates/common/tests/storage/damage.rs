@@ -3,7 +3,7 @@
 use dayfly_common::storage::recovery::{self, BootstrappedState, Damage};
 use proptest::test_runner::RngSeed;
 
-use super::shared::{start, step, working_store};
+use super::shared::{start, step};
 use super::*;
 
 /// Stores deltas, a checkpoint, and the plan and first step of a pass that omits the checkpoint.
@@ -45,7 +45,7 @@ proptest! {
         for (key, value) in values.iter().filter(|(key, _)| key.contains(":state:")) {
             prop_assert_eq!(load_alone(key, value.clone()).broken.len(), 0);
             for damaged in damaged_forms(value) {
-                prop_assert_eq!(load_alone(key, damaged), LoadedValues { broken: vec![key.clone()], ..LoadedValues::default() });
+                prop_assert_eq!(load_alone(key, damaged), only_corrupt(key));
             }
         }
     }

@@ -45,7 +45,17 @@ impl CompactionSource for ModelReplica {
 }
 
 pub(super) fn working_store() -> MockKeyValueStore {
-    MockKeyValueStore { values: Rc::default(), rng: Rc::new(RefCell::new(Rng::new(1))), fails: false }
+    seeded_store(1, false)
+}
+
+pub(super) fn seeded_store(seed: u64, fails: bool) -> MockKeyValueStore {
+    MockKeyValueStore { values: Rc::default(), rng: Rc::new(RefCell::new(Rng::new(seed))), fails, is_directory: false }
+}
+
+/// Replaces the known values with this state.
+pub(super) fn rewrite(checkpoints: &Checkpoints, dots: Dots) {
+    checkpoints.replace_all();
+    assert!(block_on(step(checkpoints, &mut ModelReplica { dots, step_dots: usize::MAX }, 0)).unwrap());
 }
 
 pub(super) async fn start(
@@ -53,8 +63,7 @@ pub(super) async fn start(
     name: &str,
     step_dots: usize,
 ) -> Result<(Checkpoints, ModelReplica), String> {
-    let (checkpoints, mut replica) =
-        (KeyValueCheckpoints::new(store.clone(), "c", name), ModelReplica { dots: Dots::new(), step_dots });
+    let (checkpoints, mut replica) = (store.open(name), ModelReplica { dots: Dots::new(), step_dots });
     replica.merge_loaded(&checkpoints.load().await?);
     Ok((checkpoints, replica))
 }
@@ -74,7 +83,7 @@ pub(super) async fn step(checkpoints: &Checkpoints, replica: &mut ModelReplica, 
 }
 
 /// Runs one instance. Its clock is random, so the lock often fails to exclude another.
-async fn write_and_compact(
+pub(super) async fn write_and_compact(
     store: MockKeyValueStore,
     acknowledged: Rc<RefCell<Dots>>,
     number: u8,
@@ -104,19 +113,24 @@ proptest! {
     /// Every fifth instance compacts as older versions do.
     #[test]
     fn acknowledged_writes_survive_concurrent_and_abandoned_steps(seed in any::<u64>(), fails in any::<bool>()) {
-        check_interleavings(seed, fails, |store, acknowledged, number| match number % 5 {
+        check_interleavings(&seeded_store(seed, fails), |store, acknowledged, number| match number % 5 {
             0 => Box::pin(rewrite_as_older_version(store, number)),
             _ => Box::pin(async move { drop(write_and_compact(store, acknowledged, number).await) }),
         })?;
     }
 }
 
+/// Stores the whole state as a checkpoint, and deletes all that it has loaded.
 async fn rewrite_as_older_version(store: MockKeyValueStore, number: u8) {
+    let Ok(mut loaded_keys) = store.keys().await else { return };
+    loaded_keys.retain(|key| !key.contains(":lock:"));
     let Ok((checkpoints, replica)) = start(&store, &format!("i{number}"), 0).await else { return };
-    let mut component = ModelComponent { version: 1, cut: 5, ..ModelComponent::default() };
-    component.join(&replica.dots);
-    checkpoints.replace_all();
-    drop(checkpoints.bundle(|since| component.save(since), |_| Vec::new()).await);
+    let parts = vec![BundlePart { key: "00-0".to_owned(), chunk: encode(&replica.dots) }];
+    if checkpoints.store_checkpoint(SavedParts { version: 1, parts }).await.is_ok() {
+        for key in loaded_keys {
+            drop(store.delete(&key).await);
+        }
+    }
 }
 
 /// Stores a finished pass over `count` dots.
@@ -235,7 +249,7 @@ fn reread_skips_the_values_whose_frames_have_arrived() {
     let [reader, heard, unheard] = ["r", "h", "u"].map(|name| block_on(start(&store, name, 1)).unwrap().0);
     let write = |to: &Checkpoints, dot| block_on(to.store_delta(delta(&Dots::from([(dot, true)])), true)).unwrap();
     write(&heard, (1, 1));
-    received.note(&write(&heard, (1, 2)));
+    received.note(&write(&heard, (1, 2)).unwrap());
     write(&heard, (1, 3));
     write(&unheard, (2, 1));
     let mut replica = ModelReplica { dots: Dots::new(), step_dots: 1 };

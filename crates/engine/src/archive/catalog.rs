@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dayfly_common::storage::BundlePart;
-use dayfly_common::storage::compaction::{Blob, Compaction, LiveState, Rewrite, Tuning, Writers};
+use dayfly_common::storage::compaction::{Blob, Compaction, LiveState, Rewrite, Writers};
 
 use super::object::{self, ObjectName};
 use crate::checkpoint::Damage;
@@ -165,8 +165,8 @@ impl ObjectCatalog {
         if self.replaces_all || is_short {
             return Some(Compaction::FULL);
         }
-        let state = LiveState { part_bytes: &self.lengths, unsaved_bytes: 0, retired };
-        Compaction::due(Tuning::OBJECT_STORE, &self.blobs(listing), &state)
+        let state = LiveState { part_bytes: &self.lengths, retired };
+        Compaction::due(&self.blobs(listing), &state)
     }
 
     /// Returns the keys of the objects that can be deleted once the compaction `rewrite` is

@@ -2,9 +2,8 @@
 //! messages.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
+use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use tracing::warn;
@@ -12,16 +11,11 @@ use tracing::warn;
 use super::permissions::{self, private_file};
 use super::{CheckpointError, failed};
 
-/// The start of the file names of the npm package, whose format differs.
-const NPM_FILE_PREFIX: &str = "dayfly+";
-/// Name of the lock file. It contains the PID of the last holder and the directory's original name,
-/// which distinguishes a copied directory from the original.
-pub(super) const LOCK: &str = "lock";
-/// Name of the temporary file used to check that a directory is writable.
-const WRITE_TEST: &str = "trial.torn";
-/// Size of the file written to test a directory, equal to the maximum size of a database value.
-/// With less free space, the directory is unusable in practice.
-const WRITE_TEST_BYTES: usize = 64 * 1024;
+/// Name of the lock file, which starts with the PID of its holder.
+const LOCK: &str = "lock";
+/// The start of the name of a socket on which a holder from the npm package listens. Its mode, its
+/// PID and a random number follow.
+const SOCKET_PREFIX: &str = ".dayfly-";
 /// How long a new process waits for its predecessor to shut down and release the directory.
 const PREDECESSOR_WAIT: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -29,150 +23,99 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// An exclusive lock on a directory. The operating system releases it when the process exits, even
 /// after a crash.
 #[derive(Debug)]
-pub struct DirectoryLock {
+pub(super) struct DirectoryLock {
     path: PathBuf,
-    /// `None` once the directory has been removed.
-    file: Mutex<Option<File>>,
+    file: File,
 }
 
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
-        self.release();
+        // Closing is not enough: a child process that is just starting shares the open file.
+        let _ = self.file.set_len(0);
+        let _ = self.file.unlock();
     }
 }
 
 impl DirectoryLock {
     /// Locks a directory, creating it if needed. If it is in use, this call blocks for up to 20 s.
-    ///
-    /// # Errors
-    /// Fails if the directory cannot be created or written, or if it stays in use. In that case the
-    /// message names the process that holds it.
-    pub fn take(path: impl Into<PathBuf>) -> Result<Self, CheckpointError> {
-        Self::take_within(&path.into(), PREDECESSOR_WAIT)
+    pub(super) fn take(path: &Path) -> Result<Self, CheckpointError> {
+        Self::take_within(path, PREDECESSOR_WAIT)
     }
 
     fn take_within(path: &Path, wait: Duration) -> Result<Self, CheckpointError> {
-        if let Some(lock) = Self::try_take(path)? {
-            return Ok(lock);
-        }
-        let in_use = || format!("{} is in use by {}", path.display(), holder(&path.join(LOCK)));
-        warn!("{}; waiting up to {} s for it to stop", in_use(), wait.as_secs());
-        let deadline = Instant::now() + wait;
-        while Instant::now() < deadline {
-            std::thread::sleep(RETRY_PAUSE);
-            if let Some(lock) = Self::try_take(path)? {
-                return Ok(lock);
-            }
-        }
-        Err(CheckpointError(format!(
-            "{}: stop that process, or give each its own directory and connect them with a broker",
-            in_use()
-        )))
-    }
-
-    /// Like [`DirectoryLock::take`], but returns `None` at once if the directory is in use.
-    ///
-    /// # Errors
-    /// Fails if the directory cannot be created or written, if it belongs to the npm package, or if
-    /// an unrelated file has the lock file's name.
-    pub fn try_take(path: &Path) -> Result<Option<Self>, CheckpointError> {
         ignore_sigxfsz();
         permissions::create_directory(path).map_err(|error| failed(path, "cannot be created", &error))?;
-        let lock_path = path.join(LOCK);
-        if !lock_path.exists() && has_npm_files(path) {
-            return Err(CheckpointError(format!(
-                "{} holds the data of the npm package dayfly-embedded, which `dayfly` cannot open: set --data to \
-                 another directory, and copy the data with `dayfly export` and `dayfly import`",
-                path.display()
-            )));
+        let (deadline, mut has_warned) = (Instant::now() + wait, false);
+        loop {
+            let in_use = match Self::try_take(path)? {
+                Ok(lock) => return Ok(lock),
+                Err(holder) => format!("{} is in use by {holder}", path.display()),
+            };
+            if Instant::now() >= deadline {
+                let advice = "stop that process, or give each its own directory and connect them with a broker";
+                return Err(CheckpointError(format!("{in_use}: {advice}")));
+            }
+            if !std::mem::replace(&mut has_warned, true) {
+                warn!("{in_use}; waiting up to {} s for it to stop", wait.as_secs());
+            }
+            std::thread::sleep(RETRY_PAUSE);
         }
-        let contents = match fs::read(&lock_path) {
-            Ok(bytes) => LockFileContents::parse(&bytes).ok_or_else(|| {
-                CheckpointError(format!("{} is not a Dayfly lock file: use a different directory", lock_path.display()))
-            })?,
-            // The lock file probably does not exist yet, or Windows denies reading it because it is
-            // locked. Any other read error is reported when the file is opened below.
-            Err(_) => LockFileContents { pid: None, name: name_of(path) },
-        };
-        let file = private_file().open(&lock_path);
-        let mut file = file.map_err(|error| failed(&lock_path, "cannot be opened", &error))?;
+    }
+
+    /// The inner error describes the process that uses the directory.
+    fn try_take(path: &Path) -> Result<Result<Self, String>, CheckpointError> {
+        let lock_path = path.join(LOCK);
+        // Windows denies reading a locked file. Any other error is reported when it is opened.
+        if fs::read(&lock_path).is_ok_and(|bytes| !bytes.is_empty() && recorded_pid(&bytes).is_none()) {
+            let lock_path = lock_path.display();
+            return Err(CheckpointError(format!("{lock_path} is not a Dayfly lock file: use a different directory")));
+        }
+        let file = private_file().open(&lock_path).map_err(|error| failed(&lock_path, "cannot be opened", &error))?;
         match file.try_lock() {
             Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Ok(None),
+            Err(TryLockError::WouldBlock) => return Ok(Err(holder(&lock_path))),
             Err(TryLockError::Error(error)) => return Err(failed(&lock_path, "cannot be locked", &error)),
         }
-        permissions::restrict(&lock_path);
-        // Ignore write errors: the contents are informational, and the lock works even on a full
-        // disk.
-        let _ = file.set_len(0).and_then(|()| writeln!(file, "{} {}", std::process::id(), contents.name));
-        Ok(Some(Self { path: path.to_owned(), file: Mutex::new(Some(file)) }))
+        // Ignore write errors: the lock works even on a full disk.
+        let _ = file.set_len(0).and_then(|()| writeln!(&file, "{}", std::process::id()));
+        let lock = Self { path: path.to_owned(), file };
+        Ok(npm_holder(path).map_or(Ok(lock), |pid| Err(format!("process {pid}"))))
     }
 
-    /// Returns the path of the locked directory.
-    pub fn path(&self) -> &Path {
+    pub(super) fn path(&self) -> &Path {
         &self.path
     }
-
-    /// Checks that the directory is writable by writing, syncing and removing a file.
-    ///
-    /// # Errors
-    /// Fails with the path and the reason if the directory is not writable.
-    pub fn try_writing(&self) -> Result<(), CheckpointError> {
-        let trial = self.path.join(WRITE_TEST);
-        let written = private_file().open(&trial).and_then(|mut file| {
-            file.write_all(&[0; WRITE_TEST_BYTES])?;
-            file.sync_all()
-        });
-        let removed = fs::remove_file(&trial);
-        written.and(removed).map_err(|error| failed(&self.path, "cannot be written", &error))
-    }
-
-    /// Removes the directory, which must hold only the lock file.
-    pub(super) fn remove_directory(&self) -> io::Result<()> {
-        fs::remove_file(self.path.join(LOCK))?;
-        // Windows may keep a removed file in its directory until the file is closed.
-        self.release();
-        fs::remove_dir(&self.path)
-    }
-
-    fn release(&self) {
-        if let Some(file) = self.file.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            // Closing is not enough: a child process that is just starting shares the open file.
-            let _ = file.unlock();
-        }
-    }
 }
 
-/// Returns the name that a data directory had when it was created. Returns `None` if it is not a
-/// Dayfly directory, or if an older version created it without recording the name.
-pub fn first_name(path: &Path) -> Option<String> {
-    LockFileContents::parse(&fs::read(path.join(LOCK)).ok()?)
-        .map(|written| written.name)
-        .filter(|name| !name.is_empty())
+fn recorded_pid(lock: &[u8]) -> Option<u32> {
+    std::str::from_utf8(lock).ok()?.split([' ', '\n']).next()?.parse().ok()
 }
 
-fn name_of(path: &Path) -> String {
-    path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
+/// Returns the PID of a process that holds the directory through the npm package.
+fn npm_holder(directory: &Path) -> Option<u32> {
+    fs::read_dir(directory).ok()?.find_map(|entry| {
+        let name = entry.ok()?.file_name().into_string().ok()?;
+        let [_mode, pid, _random] = name.strip_prefix(SOCKET_PREFIX)?.split('-').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let is_dead = |error: io::Error| matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound);
+        pid.parse().ok().filter(|_| !connect(directory, &name).is_err_and(is_dead))
+    })
 }
 
-/// The parsed contents of a lock file.
-#[derive(Debug, Default, PartialEq)]
-struct LockFileContents {
-    /// PID of the last holder, or `None` if the file is empty.
-    pid: Option<u32>,
-    name: String,
+#[cfg(unix)]
+fn connect(directory: &Path, name: &str) -> io::Result<()> {
+    use std::os::fd::AsRawFd;
+
+    // The path of a socket can have only about 100 bytes.
+    let opened = File::open(directory)?;
+    let short = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
+    std::os::unix::net::UnixStream::connect(if short.exists() { &short } else { directory }.join(name)).map(drop)
 }
 
-impl LockFileContents {
-    /// Parses a lock file, or returns `None` if no Dayfly version could have written it.
-    fn parse(bytes: &[u8]) -> Option<Self> {
-        let text = std::str::from_utf8(bytes).ok()?.trim_end_matches('\n');
-        if text.is_empty() {
-            return Some(Self::default());
-        }
-        let (pid, name) = text.split_once(' ').unwrap_or((text, ""));
-        Some(Self { pid: Some(pid.parse().ok()?), name: name.to_owned() })
-    }
+#[cfg(not(unix))]
+fn connect(_: &Path, name: &str) -> io::Result<()> {
+    File::open(format!(r"\\.\pipe\{name}")).map(drop)
 }
 
 /// Ignores `SIGXFSZ`, so that exceeding the file size limit (`ulimit -f`) fails the write instead
@@ -187,7 +130,7 @@ fn ignore_sigxfsz() {
 
 /// Describes the process that holds a lock, using `/proc/locks` or else the PID in the lock file.
 fn holder(lock: &Path) -> String {
-    let recorded_pid = fs::read(lock).ok().and_then(|bytes| LockFileContents::parse(&bytes)?.pid);
+    let recorded_pid = fs::read(lock).ok().and_then(|bytes| recorded_pid(&bytes));
     // `/proc/locks` lists only processes that are visible in this PID namespace.
     let listed = fs::read_to_string("/proc/locks").ok().map(|locks| owners(&locks, lock));
     let seen = listed.as_ref().and_then(|pids| pids.iter().find(|pid| Some(**pid) == recorded_pid).or(pids.first()));
@@ -237,11 +180,6 @@ fn command(pid: u32) -> Option<String> {
     })
 }
 
-fn has_npm_files(path: &Path) -> bool {
-    let is_npm_file = |entry: fs::DirEntry| entry.file_name().to_string_lossy().starts_with(NPM_FILE_PREFIX);
-    fs::read_dir(path).is_ok_and(|entries| entries.filter_map(Result::ok).any(is_npm_file))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -250,7 +188,7 @@ mod tests {
     fn lock_is_released_although_a_child_process_shares_its_file() {
         let path = std::env::temp_dir().join(format!("dayfly-lock-{}", std::process::id()));
         let lock = DirectoryLock::take(&path).unwrap();
-        let _inherited = lock.file.lock().unwrap().as_ref().unwrap().try_clone().unwrap();
+        let _inherited = lock.file.try_clone().unwrap();
         drop(lock);
         let again = DirectoryLock::take_within(&path, Duration::ZERO);
         fs::remove_dir_all(&path).unwrap();

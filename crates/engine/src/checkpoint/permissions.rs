@@ -4,7 +4,7 @@
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io;
 #[cfg(unix)]
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
 #[cfg(unix)]
@@ -27,13 +27,4 @@ pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     #[cfg(unix)]
     builder.mode(DIRECTORY_MODE);
     builder.recursive(true).create(path)
-}
-
-/// Makes an existing file private, if the process may. Versions before 0.4 used the umask.
-#[cfg_attr(not(unix), expect(unused_variables))]
-pub(super) fn restrict(path: &Path) {
-    #[cfg(unix)]
-    if fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o077 != 0) {
-        let _ = fs::set_permissions(path, fs::Permissions::from_mode(FILE_MODE));
-    }
 }

@@ -69,7 +69,7 @@ impl EventLoop {
                     Err(error) => drop(responder.send(error_response(connection.name(), &error))),
                 }
             }
-            ResponseChannel::Saved(outcome) => drop(outcome.send(self.storage.request_save(&self.component))),
+            ResponseChannel::Saved(outcome) => drop(outcome.send(self.storage.force_save(&self.component))),
             ResponseChannel::Changes(subscriber) => {
                 let admit = || admit(driver, &self.confirm_rules, route, &mut Vec::new(), || clock.now());
                 let watched = match driver.is_polling().then(admit) {

@@ -1,7 +1,10 @@
 //! Loads and saves a replica's checkpoints. The state is loaded before the first wake, and saved
 //! periodically and before the replica freezes or leaves. Saves run in the background.
 
+mod background;
+mod directory;
 mod loading;
+mod objects;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,19 +15,22 @@ use futures_util::future::OptionFuture;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use self::background::{CleanupEvent, CleanupResult, CleanupTask};
+use self::directory::DirectorySession;
 use self::loading::ReadCheckpoint;
+use self::objects::ObjectStoreSession;
 use super::LoopExit;
 use super::component::{DrivenInstance, PerEpoch};
 use super::native::SaveOutcome;
-use super::object_storage::{ObjectStoreSession, SaveFuture, StorageTaskEvent};
 use super::responses::error_response;
-use crate::archive::Objects;
 use crate::broker::BoxFuture;
 use crate::checkpoint::CheckpointError;
-use crate::contract::{Part, Request, Response};
+use crate::contract::{Request, Response};
 use crate::options::{LEAVE_TIMEOUT, Lease};
 use crate::report::Report;
 
+type SaveFuture = BoxFuture<'static, Result<(), CheckpointError>>;
+type SaveWaiter = oneshot::Sender<Result<(), CheckpointError>>;
 /// A save in progress. It resolves to the state version being saved and the result.
 type Saving = BoxFuture<'static, (u64, Result<(), CheckpointError>)>;
 
@@ -40,13 +46,10 @@ pub(super) struct Checkpointer {
     /// A damaged checkpoint, which is joined only once the bootstrap has made up for the damage.
     recovering: Option<ReadCheckpoint>,
     saving: Option<Saving>,
-    /// The version of the state that was last saved successfully.
+    /// The version of the state that was last saved to an object store.
     saved_version: u64,
     /// The result of the last save, or `None` before the first.
     outcome: Option<Result<(), CheckpointError>>,
-    /// The component's folding counter (`folding.generation`) when obsolete parts were last removed
-    /// from the store. The counter changes whenever dead writers are collected.
-    generation: Option<u64>,
     /// The stored parts that could not be loaded.
     unread: Arc<[CheckpointError]>,
     /// Number of store failures and corrupt parts so far, and the most recent such error.
@@ -59,17 +62,39 @@ pub(super) struct Checkpointer {
 /// Checkpoint bookkeeping that is reset whenever the replica discards its data and restarts empty.
 #[derive(Default)]
 struct StorageSession {
-    /// Whether the checkpoint has been loaded. Nothing is saved before that.
-    is_loaded: bool,
+    /// `None` until the checkpoint has been loaded. Nothing is saved before that.
+    store: Option<Store>,
+    cleanup: Option<CleanupTask>,
     /// Channels of the responses that are waiting for the next save.
-    waiting: Vec<oneshot::Sender<Result<(), CheckpointError>>>,
-    /// The object store state, or `None` if no object store is configured.
-    archived: Option<ObjectStoreSession>,
+    waiting: Vec<SaveWaiter>,
+    /// The forced saves that wait for the directory's compaction, so that a key rotation has a
+    /// known end.
+    forced: Vec<SaveWaiter>,
+}
+
+enum Store {
+    Objects(ObjectStoreSession),
+    Directory(DirectorySession),
+}
+
+impl StorageSession {
+    fn directory(&mut self) -> Option<&mut DirectorySession> {
+        if let Some(Store::Directory(directory)) = &mut self.store { Some(directory) } else { None }
+    }
+
+    /// Schedules a cleanup after the next successful save.
+    fn schedule_cleanup(&mut self, is_thorough: bool) {
+        match &mut self.store {
+            Some(Store::Objects(objects)) => objects.schedule_cleanup(is_thorough),
+            Some(Store::Directory(directory)) => directory.schedule_cleanup(is_thorough),
+            None => {}
+        }
+    }
 }
 
 pub(super) enum StorageEvent {
     Saved((u64, Result<(), CheckpointError>)),
-    Archive(StorageTaskEvent),
+    Cleanup(CleanupEvent),
 }
 
 impl Checkpointer {
@@ -88,8 +113,9 @@ impl Checkpointer {
     }
 
     /// Makes the next save store everything, since a new instance uses different version numbers.
-    pub(super) fn reset_version(&mut self) {
+    pub(super) fn note_new_instance(&mut self, epoch: u64) {
         self.saved_version = 0;
+        self.session.get(epoch).directory().into_iter().for_each(DirectorySession::note_new_instance);
     }
 
     /// Records that a freeze or shutdown has begun and its final save is still pending.
@@ -100,10 +126,10 @@ impl Checkpointer {
     /// Waits for a save to finish or, if `may_clean_up`, for the cleanup task. This method is
     /// cancel safe.
     pub(super) async fn next(&mut self, epoch: u64, may_clean_up: bool) -> StorageEvent {
-        let step = self.session.get(epoch).archived.as_mut().filter(|_| may_clean_up).map(ObjectStoreSession::next);
+        let step = self.session.get(epoch).cleanup.as_mut().filter(|_| may_clean_up).map(CleanupTask::next);
         tokio::select! {
             Some(saved) = OptionFuture::from(self.saving.as_mut()) => StorageEvent::Saved(saved),
-            Some(step) = OptionFuture::from(step) => StorageEvent::Archive(step),
+            Some(step) = OptionFuture::from(step) => StorageEvent::Cleanup(step),
             else => std::future::pending().await,
         }
     }
@@ -111,7 +137,8 @@ impl Checkpointer {
     pub(super) fn handle(&mut self, component: &mut DrivenInstance, event: StorageEvent) -> Result<(), LoopExit> {
         match event {
             StorageEvent::Saved(saved) => self.note_saved(component, saved),
-            StorageEvent::Archive(step) => self.step(component, step)?,
+            StorageEvent::Cleanup(CleanupEvent::Call(call)) => call(component, self)?,
+            StorageEvent::Cleanup(CleanupEvent::Done(outcome)) => self.finish_cleanup(component, outcome),
         }
         Ok(())
     }
@@ -129,13 +156,27 @@ impl Checkpointer {
     /// Starts a save if responses are waiting for one. Writes that arrive during a save share the
     /// next one.
     pub(super) fn save_if_awaited(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
-        if self.session.get(component.epoch).waiting.is_empty() { Ok(()) } else { self.save_ahead(component) }
+        let session = self.session.get(component.epoch);
+        session.directory().map_or(Ok(()), |directory| directory.note_other_deltas(&mut component.instance))?;
+        if session.waiting.is_empty() { Ok(()) } else { self.save_ahead(component) }
     }
 
     /// Requests a save of the current state. This costs no I/O if that state is already stored.
     pub(super) fn request_save(&mut self, component: &DrivenInstance) -> SaveOutcome {
         let (waiting, outcome) = oneshot::channel();
         self.session.get(component.epoch).waiting.push(waiting);
+        outcome
+    }
+
+    /// Like [`Self::request_save`], but also waits for a compaction of the directory.
+    pub(super) fn force_save(&mut self, component: &DrivenInstance) -> SaveOutcome {
+        let (saved, session) = (self.request_save(component), self.session.get(component.epoch));
+        if session.directory().is_none() || !component.driver.is_complete() {
+            return saved;
+        }
+        let (forced, outcome) = oneshot::channel();
+        session.forced.push(forced);
+        session.schedule_cleanup(true);
         outcome
     }
 
@@ -171,15 +212,16 @@ impl Checkpointer {
 
     /// Starts saving the changes since the last successful save.
     fn begin_saving(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
-        if !self.session.get(component.epoch).is_loaded {
-            component.driver.saved(true, component.clock.now());
-            return Ok(());
-        }
-        let saved = component.instance.save(self.saved_version)?;
-        let version = saved.version;
-        let work = match &mut self.session.get(component.epoch).archived {
-            Some(archived) => archived.append(component, saved, self.saved_version)?,
-            None => self.store_parts(component, saved.parts)?,
+        let (version, work) = match &mut self.session.get(component.epoch).store {
+            None => {
+                component.driver.saved(true, component.clock.now());
+                return Ok(());
+            }
+            Some(Store::Objects(objects)) => {
+                let saved = component.instance.save(self.saved_version)?;
+                (saved.version, objects.append(component, saved, self.saved_version)?)
+            }
+            Some(Store::Directory(directory)) => (0, directory.save(&mut component.instance)?),
         };
         let waiting = std::mem::take(&mut self.session.get(component.epoch).waiting);
         let notify_waiters = |outcome: Result<(), CheckpointError>| {
@@ -194,31 +236,8 @@ impl Checkpointer {
         };
         // Spawn the save, so that it makes progress even while the event loop is not polling it.
         let storing = tokio::spawn(async move { notify_waiters(work.await) });
-        self.saving = Some(Box::pin(async move {
-            let ending = |_| Err(CheckpointError("the process is shutting down".to_owned()));
-            (version, storing.await.unwrap_or_else(ending))
-        }));
+        self.saving = Some(Box::pin(async move { (version, storing.await.unwrap_or_else(|error| Err(error.into()))) }));
         Ok(())
-    }
-
-    /// Returns a future that stores the changed parts and then removes those of folded writers, or
-    /// `None` if there is nothing to do.
-    fn store_parts(
-        &mut self,
-        component: &mut DrivenInstance,
-        parts: Vec<Part>,
-    ) -> Result<Option<SaveFuture>, LoopExit> {
-        let Some(store) = component.options.vault.clone() else { return Ok(None) };
-        let generation = component.instance.folding_generation()?;
-        let is_known = self.generation.replace(generation) == Some(generation) && self.saved_version != 0;
-        let retired = if is_known { Vec::new() } else { component.instance.retired(&store.keys())? };
-        if parts.is_empty() && retired.is_empty() {
-            return Ok(None);
-        }
-        Ok(Some(Box::pin(async move {
-            store.store(parts).await?;
-            if retired.is_empty() { Ok(()) } else { store.remove(retired).await }
-        })))
     }
 
     /// Records the result of a save. After a failure, the next save includes the same changes
@@ -226,16 +245,12 @@ impl Checkpointer {
     fn note_saved(&mut self, component: &mut DrivenInstance, (version, outcome): (u64, Result<(), CheckpointError>)) {
         self.saving = None;
         match &outcome {
-            Ok(()) => {
-                // If the previous save failed, the fix for that failure may have emptied the store.
-                // In that case, reset the saved version so that the next save writes the whole
-                // state.
-                let recovered = component.options.vault.is_some() && matches!(self.outcome, Some(Err(_)));
-                self.saved_version = if recovered { 0 } else { version };
-            }
+            Ok(()) => self.saved_version = version,
             Err(error) => {
-                self.generation = None;
                 self.note_error(error);
+                let session = self.session.get(component.epoch);
+                session.directory().into_iter().for_each(DirectorySession::note_failed_save);
+                session.forced.drain(..).for_each(|forced| drop(forced.send(outcome.clone())));
             }
         }
         component.driver.saved(outcome.is_ok(), component.clock.now());
@@ -260,21 +275,9 @@ impl Checkpointer {
         self.last_error = Some(error.0.clone());
     }
 
-    /// Saves all changes, waits for the result, and records whether the store has the whole state.
+    /// Saves all changes and cleans up before a freeze or shutdown, with a timeout. After a freeze,
+    /// unfinished work continues when the replica wakes.
     pub(super) async fn save(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
-        match component.options.objects.clone() {
-            Some(objects) => self.save_archive(component, &objects).await,
-            None => self.save_and_wait(component).await,
-        }
-    }
-
-    /// Saves to the object store and deletes obsolete objects before a freeze or shutdown, with a
-    /// timeout. After a freeze, unfinished work continues when the replica wakes.
-    async fn save_archive(
-        &mut self,
-        component: &mut DrivenInstance,
-        objects: &Arc<dyn Objects>,
-    ) -> Result<(), LoopExit> {
         // An always-awake replica (`Lease::Standing`) is only ever suspended in order to stop it
         // without deleting its inbox. Treat that as a shutdown, which has a longer timeout.
         let is_shutdown = component.driver.is_leaving() || matches!(component.options.lease, Lease::Standing { .. });
@@ -289,6 +292,12 @@ impl Checkpointer {
             Some(Ok(())) | None => FREEZE_TIMEOUT,
         };
         let until = Instant::now() + time_limit;
+        let Some(objects) = component.options.objects.clone() else {
+            self.save_and_wait(component).await?;
+            // A replica with a directory is not frozen by a platform, and others can compact.
+            let waits = is_shutdown || !self.session.get(component.epoch).forced.is_empty();
+            return if waits { self.clean_up_until(component, true, until).await } else { Ok(()) };
+        };
         let Ok(saved) = timeout_at(until, self.save_and_wait(component)).await else {
             let timed_out = || CheckpointError(format!("{objects} cannot be written: the request timed out"));
             let error = objects.outage().unwrap_or_else(timed_out);
@@ -297,54 +306,72 @@ impl Checkpointer {
             return Ok(());
         };
         saved?;
-        self.session
-            .get(component.epoch)
-            .archived
-            .iter_mut()
-            .for_each(|archived| archived.schedule_cleanup(is_shutdown));
-        if !is_shutdown && objects.outage().is_some() {
-            // Skip cleanup while the object store is down. Cleanup can run later. Waiting for it
-            // now would delay the freeze, and new requests are not served until the replica has
-            // frozen and woken again.
-            return Ok(());
-        }
-        loop {
+        // While the object store is down, waiting for a cleanup would only delay the freeze.
+        let until = if !is_shutdown && objects.outage().is_some() { Instant::now() } else { until };
+        self.clean_up_until(component, is_shutdown, until).await
+    }
+
+    async fn clean_up_until(
+        &mut self,
+        component: &mut DrivenInstance,
+        is_thorough: bool,
+        until: Instant,
+    ) -> Result<(), LoopExit> {
+        self.session.get(component.epoch).schedule_cleanup(is_thorough);
+        while Instant::now() < until {
             self.clean_up_if_due(component)?;
-            let Some(archived) = self.session.get(component.epoch).archived.as_mut().filter(|it| it.is_busy()) else {
-                return Ok(());
-            };
-            let Ok(step) = timeout_at(until, archived.next()).await else { return Ok(()) };
-            self.step(component, step)?;
+            self.save_if_awaited(component)?;
+            if self.session.get(component.epoch).cleanup.is_none() {
+                break;
+            }
+            let Ok(event) = timeout_at(until, self.next(component.epoch, true)).await else { break };
+            self.handle(component, event)?;
         }
+        self.session.get(component.epoch).forced.clear();
+        Ok(())
     }
 
     /// Starts a periodic save and schedules a cleanup after it.
     pub(super) fn save_periodically(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
-        self.session.get(component.epoch).archived.iter_mut().for_each(|archived| archived.schedule_cleanup(false));
+        self.session.get(component.epoch).schedule_cleanup(false);
         self.save_ahead(component)
     }
 
-    /// Starts cleaning up the object store if that is due and the last save succeeded.
+    /// Starts a cleanup if one is due and the last save succeeded. The replica must have finished
+    /// bootstrapping, because a cleanup may join stored parts into its state.
     pub(super) fn clean_up_if_due(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
+        if !self.session.get(component.epoch).forced.is_empty() {
+            self.save_if_awaited(component)?;
+        }
         let is_saved = self.saving.is_none() && !matches!(self.outcome, Some(Err(_)));
-        self.session
-            .get(component.epoch)
-            .archived
-            .as_mut()
-            .filter(|_| is_saved)
-            .map_or(Ok(()), |archived| archived.clean_up_if_due(component))
+        let session = self.session.get(component.epoch);
+        if !is_saved || session.cleanup.is_some() || !component.driver.is_complete() {
+            return Ok(());
+        }
+        session.cleanup = match &mut session.store {
+            Some(Store::Objects(objects)) => objects.clean_up_if_due(component)?,
+            Some(Store::Directory(directory)) => directory.clean_up_if_due(component)?,
+            None => None,
+        };
+        if session.cleanup.is_none() {
+            session.forced.drain(..).for_each(|forced| drop(forced.send(Ok(()))));
+        }
+        Ok(())
     }
 
-    fn step(&mut self, component: &mut DrivenInstance, step: StorageTaskEvent) -> Result<(), LoopExit> {
-        let Some(archived) = &mut self.session.get(component.epoch).archived else { return Ok(()) };
-        let problems = match step {
-            StorageTaskEvent::Call(call) => return call(component, self.saved_version),
-            StorageTaskEvent::Done(outcome) => archived.finish_cleanup(outcome),
+    fn finish_cleanup(&mut self, component: &DrivenInstance, outcome: CleanupResult) {
+        let session = self.session.get(component.epoch);
+        session.cleanup = None;
+        if let Err(error) = &outcome {
+            session.forced.drain(..).for_each(|forced| drop(forced.send(Err(error.clone()))));
+        }
+        let problems = match &mut session.store {
+            Some(Store::Objects(objects)) => objects.finish_cleanup(outcome),
+            _ => Vec::from_iter(outcome.err().map(|error| CheckpointError(format!("cannot compact: {}", error.0)))),
         };
         if *self.unread != *problems {
             self.note_unread(problems);
         }
-        Ok(())
     }
 
     /// Saves all changes and waits without a timeout. This method is cancel safe.
@@ -353,7 +380,7 @@ impl Checkpointer {
         self.finish_saving(component).await;
         self.begin_saving(component)?;
         self.finish_saving(component).await;
-        self.stored_whole = self.session.get(component.epoch).is_loaded && self.outcome == Some(Ok(()));
+        self.stored_whole = self.session.get(component.epoch).store.is_some() && !matches!(self.outcome, Some(Err(_)));
         Ok(())
     }
 

@@ -1,10 +1,10 @@
 //! Tests that writes accepted during a broker outage are published before a replica shuts down or
 //! freezes, and that neither the replica nor its clients wait indefinitely.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dayfly_engine::{CheckpointStore, Confirm, Ended, Faults, Lease, MemoryStore, Phase, Replica};
+use dayfly_engine::{Confirm, DataDirectory, Ended, Faults, Lease, Phase, Replica};
+use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::eventually;
 
 use crate::outages::faulty_broker::{
@@ -107,10 +107,11 @@ async fn frozen_replica_sends_unsent_writes_on_shutdown() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_times_out_and_counts_unsent_writes() {
-    for checkpoints in [None, Some(Arc::new(MemoryStore::default()) as Arc<dyn CheckpointStore>)] {
-        let is_stored = checkpoints.is_some();
+    let path = ScratchPath::new("unsent");
+    for directory in [None, Some(DataDirectory::open(&*path).expect("it opens"))] {
+        let is_stored = directory.is_some();
         let mut cluster = OutageCluster::new();
-        cluster.options.vault = checkpoints;
+        cluster.options.directory = directory;
         let (a, _b) = start_with_unsent_writes(&mut cluster).await;
         let began = Instant::now();
         assert_succeeds_in_time(a.leave_within(Duration::from_secs(1))).await;

@@ -65,7 +65,7 @@ impl<'a> MonthRun<'a> {
                 self.replace(slot, all_are_new || (is_sampled && slot == MEASURED_SLOT))?;
             }
             if self.folds || is_sampled {
-                self.storage.save(self.cluster.instance(CHECKPOINT_SLOT))?;
+                self.storage.save(&mut self.cluster, CHECKPOINT_SLOT)?;
             }
             if is_sampled {
                 samples.push(self.sample()?);

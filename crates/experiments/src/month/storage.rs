@@ -1,12 +1,12 @@
-//! Checkpoint storage for the `month` experiment. It keeps Spin's key-value layout in memory, and
-//! tracks which files a data directory would contain.
+//! Checkpoint storage for the `month` experiment. It keeps Spin's key-value layout in memory.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use dayfly_common::storage::{BundlePart, KeyValueBackend, KeyValueCheckpoints, SavedParts};
-use dayfly_engine::{Instance, contract};
+use dayfly_common::storage::shared::StepStart;
+use dayfly_common::storage::{KeyValueBackend, KeyValueCheckpoints};
+use dayfly_engine::contract;
 use futures_util::FutureExt;
 
 use super::cluster::{MonthCluster, MonthSlot};
@@ -15,8 +15,7 @@ pub struct MonthStorage {
     values: MemoryValues,
     /// The checkpoint store opened for the replica that most recently loaded a checkpoint.
     store: KeyValueCheckpoints<MemoryValues>,
-    /// Keys of the saved checkpoint parts that are not obsolete yet. Each would be one file in a
-    /// data directory.
+    /// Keys of the saved checkpoint parts that are not obsolete yet.
     parts: BTreeSet<String>,
 }
 
@@ -37,25 +36,23 @@ impl MonthStorage {
         Ok(())
     }
 
-    pub fn save(&mut self, instance: &mut Instance) -> anyhow::Result<()> {
-        // The callbacks below cannot return errors, so they ignore failed component calls. The
-        // instance records such a failure, and the last line of this function reports it.
-        let instance = RefCell::new(instance);
-        let retired = |keys: &[String]| instance.borrow_mut().retired(keys).unwrap_or_default();
-        let save = |since| {
-            let saved = instance.borrow_mut().save(since);
-            let (version, parts) = saved.map(|saved| (saved.version, saved.parts)).unwrap_or_default();
-            self.parts.extend(parts.iter().map(|part| part.key.clone()));
-            SavedParts {
-                version,
-                parts: parts.into_iter().map(|part| BundlePart { key: part.key, chunk: part.chunk }).collect(),
-            }
-        };
-        expect_ready(self.store.bundle(save, retired));
-        for key in retired(&Vec::from_iter(self.parts.clone())) {
+    /// Stores the changes of the replica in a slot, and takes the steps of compaction that are due.
+    pub fn save(&mut self, cluster: &mut MonthCluster, slot: MonthSlot) -> anyhow::Result<()> {
+        let state_bytes = cluster.get(slot, "/v1/status")?["store_bytes"].as_u64().unwrap_or(u64::MAX) as usize;
+        let (now_ms, instance) = (cluster.now_ms(), cluster.instance(slot));
+        let saved = instance.save(self.store.version())?;
+        self.parts.extend(saved.parts.iter().map(|part| part.key.clone()));
+        expect_ready(self.store.store_checkpoint(saved.into()));
+        // A lost instance fails its next call too.
+        self.store.check_outdated(state_bytes, |writers| instance.retired(writers).unwrap_or_default());
+        while let StepStart::Locked(step) = expect_ready(self.store.begin_step(now_ms)) {
+            let output = instance.build_step(&self.store, step, state_bytes)?.map_err(anyhow::Error::msg)?;
+            expect_ready(self.store.commit_step(output));
+        }
+        for key in instance.retired(&Vec::from_iter(self.parts.clone()))? {
             self.parts.remove(&key);
         }
-        instance.into_inner().lost().map_or(Ok(()), |lost| Err(lost.clone().into()))
+        Ok(())
     }
 
     pub fn spin_bytes(&self) -> usize {

@@ -28,13 +28,13 @@ impl HostRuntime {
     /// Publishes frames in order. Writes whose responses wait for the broker are stored first.
     pub(crate) fn publish_once_stored(&mut self, frames: Vec<Frame>) {
         let Some(store) = self.storage.shared() else { return };
-        let is_about_to_store = store.wants_delta && !store.saves.is_behind;
+        let is_about_to_store = store.saves.wants_delta && !store.saves.is_behind;
         if !(is_about_to_store && self.driver.unanswered() > 0) && store.siblings.held_frames.is_empty() {
             return frames.into_iter().for_each(|frame| self.link.publish(frame, None));
         }
         let (delta, until) = (store.saves.next_delta(), steady() + HOLD_MAX);
         store.siblings.held_frames.extend(frames.into_iter().map(|frame| HeldFrame { frame, delta, until }));
-        store.wants_delta = true;
+        store.saves.wants_delta = true;
     }
 
     /// Reports the address from which the instance reaches the broker.
@@ -95,7 +95,7 @@ impl HostRuntime {
         let has_work = !self.requests.open.is_empty()
             || !self.operations.is_empty()
             || self.driver.unsettled() > 0
-            || store.compaction.is_stepping;
+            || store.saves.compaction.is_stepping;
         store.siblings.turns.standby_left(steady()).filter(|_| !has_work && self.is_serving())
     }
 

@@ -1,5 +1,6 @@
 //! The queue of loads and saves that every store has, and the output that waits for them.
 
+use std::future::ready;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -12,7 +13,8 @@ use dayfly_driver::Disclosure;
 use crate::clock::{random, steady};
 use crate::message::PlainResponse;
 use crate::replica::calls::Call;
-use crate::replica::{checkpoint, journal};
+use crate::replica::{checkpoint, journal, shared_store};
+use crate::state::compaction::CompactionProgress;
 use crate::state::output::SharedEvent;
 use crate::store_client::StoreClient;
 
@@ -28,17 +30,18 @@ pub enum HeldOutput {
     Response(u32, Option<Disclosure>, PlainResponse),
     Event(u32, SharedEvent),
     Call(Call),
-    /// The response to `/v1/save`, which waits for a checkpoint.
-    Saved(u32),
-    Shared(SharedOutput),
+    Step(StepOutput),
+    Save(SaveRequest),
 }
 
-/// What waits for a delta in a shared store, where the compaction takes the place of checkpoints.
-pub enum SharedOutput {
-    Step(StepOutput),
-    DriverSave,
-    /// A request to `/v1/save`, which then waits for the compaction.
-    ForcedSave(u32),
+/// A request to store the whole state.
+#[derive(Clone, Copy)]
+pub enum SaveRequest {
+    Periodic,
+    /// The driver's last save before a freeze or shutdown.
+    Final,
+    /// A request to `/v1/save`.
+    Forced(u32),
 }
 
 pub enum StorageJobResult {
@@ -49,19 +52,9 @@ pub enum StorageJobResult {
 }
 
 pub struct FinishedSave {
-    pub kind: SaveKind,
-    /// Only a delta has a stamp.
+    /// Only a delta in a key-value store has a stamp.
     pub result: Result<Option<DeltaStamp>, String>,
     pub held: Vec<HeldOutput>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum SaveKind {
-    Delta,
-    /// A checkpoint with changes that no delta has. No delta may be stored before it.
-    Required,
-    /// A checkpoint that only replaces deltas, and runs beside new ones.
-    Compaction,
 }
 
 /// Whether the replica's state includes the stored state. A save before that could delete data.
@@ -72,12 +65,13 @@ pub enum LoadProgress {
     Loaded,
 }
 
-/// Stores one delta at a time, so that a crash leaves no gap, and runs one other job beside it.
+/// Runs one load or save at a time, so that a crash leaves no gap, and a compaction beside it.
 pub struct SaveQueue {
     /// The store's name in messages.
     pub name: &'static str,
     pub client: StoreClient,
     pub checkpoints: Checkpoints,
+    pub compaction: CompactionProgress,
     pub load: LoadProgress,
     /// The values of a load that found damage. They stay unloaded until the bootstrap has finished.
     pub recovering: Option<LoadedValues>,
@@ -85,12 +79,12 @@ pub struct SaveQueue {
     pub error: Option<String>,
     /// Output that waits for the next save to begin.
     pub held: Vec<HeldOutput>,
+    /// Whether to store the latest changes although no output waits for them.
+    pub wants_delta: bool,
     /// Whether the store may lack changes that the journal no longer has.
     pub is_behind: bool,
     /// Whether the driver waits for its last save before a freeze or shutdown.
     pub is_final: bool,
-    delta_job: Option<Job<StorageJobResult>>,
-    /// A load or a checkpoint.
     job: Option<Job<StorageJobResult>>,
     /// The number of deltas that were taken from the journal, and that of the latest stored one.
     deltas_taken: u64,
@@ -98,12 +92,21 @@ pub struct SaveQueue {
 }
 
 impl SaveQueue {
-    pub fn new(name: &'static str, client: StoreClient, cluster: &str) -> Self {
+    pub fn in_directory(cluster: &str) -> Self {
+        Self::new("data", |client, instance| KeyValueCheckpoints::in_directory(client, cluster, instance))
+    }
+
+    pub fn in_key_value_store(cluster: &str) -> Self {
+        Self::new("the key-value store", |client, instance| KeyValueCheckpoints::new(client, cluster, instance))
+    }
+
+    fn new(name: &'static str, open: impl FnOnce(StoreClient, &str) -> KeyValueCheckpoints<StoreClient>) -> Self {
         // Keys must never repeat, even if the replica restarts under the same name.
-        let instance = format!("{:016x}", random());
+        let (client, instance) = (StoreClient::default(), format!("{:016x}", random()));
         Self {
             name,
-            checkpoints: Rc::new(KeyValueCheckpoints::new(client.clone(), cluster, &instance)),
+            checkpoints: Rc::new(open(client.clone(), &instance)),
+            compaction: CompactionProgress::default(),
             client,
             load: LoadProgress::Unloaded,
             recovering: None,
@@ -111,7 +114,7 @@ impl SaveQueue {
             held: Vec::new(),
             is_behind: false,
             is_final: false,
-            delta_job: None,
+            wants_delta: false,
             job: None,
             deltas_taken: 0,
             deltas_stored: 0,
@@ -133,8 +136,9 @@ impl SaveQueue {
     /// Begins to read the whole store if that was requested, and returns whether it has.
     pub fn begin_load(&mut self) -> bool {
         // A compaction could delete a delta that is stored after the listing, but not loaded.
-        let is_due = self.announce_at().is_some() && self.job.is_none() && self.delta_job.is_none();
+        let is_due = self.announce_at().is_some() && self.job.is_none();
         if is_due {
+            self.compaction.cancel();
             let checkpoints = Rc::clone(&self.checkpoints);
             self.job = Some(Box::pin(async move { StorageJobResult::Loaded(checkpoints.load().await) }));
         }
@@ -150,63 +154,55 @@ impl SaveQueue {
         delta <= self.deltas_stored
     }
 
-    /// Returns whether output waits for the latest changes to be stored.
-    pub fn awaits_delta(&self) -> bool {
-        self.held.iter().any(follows_delta)
+    /// Returns whether the latest changes must be stored, and no other job is in the way.
+    pub fn has_changes_due(&self) -> bool {
+        (self.wants_delta || !self.held.is_empty()) && self.load == LoadProgress::Loaded && self.job.is_none()
     }
 
-    pub fn can_begin_delta(&self) -> bool {
-        self.load == LoadProgress::Loaded && self.delta_job.is_none()
-    }
-
-    pub fn can_begin_checkpoint(&self) -> bool {
-        self.load == LoadProgress::Loaded && self.job.is_none()
-    }
-
-    /// Begins to store the changes as a delta. If they need a checkpoint, the queue is behind.
-    pub fn begin_delta(&mut self, encode: fn(Vec<checkpoint::Part>) -> Vec<BundlePart>, is_complete: bool) {
+    /// Begins to store the latest changes, as a delta if the replica has one.
+    pub fn begin_save(&mut self, merges_parts: bool, is_complete: bool) {
         // After a failure, a delta would lack the changes of the failed save.
-        let Some(parts) = (!self.is_behind).then(journal::take).flatten() else {
-            self.is_behind = true;
-            return;
-        };
-        let held = self.held.extract_if(.., |output| follows_delta(output)).collect();
-        let (checkpoints, parts) = (Rc::clone(&self.checkpoints), encode(parts));
-        self.deltas_taken += 1;
-        self.delta_job = Some(Box::pin(async move {
-            if parts.is_empty() {
-                return StorageJobResult::Unchanged(held);
+        let delta = journal::take().filter(|_| !self.is_behind);
+        let (checkpoints, held) = (Rc::clone(&self.checkpoints), std::mem::take(&mut self.held));
+        (self.deltas_taken, self.wants_delta, self.is_behind) = (self.deltas_taken + 1, false, delta.is_none());
+        self.job = Some(match delta {
+            Some(parts) if parts.is_empty() => Box::pin(ready(StorageJobResult::Unchanged(held))),
+            Some(parts) => {
+                let parts = if merges_parts { merge_parts(parts) } else { bundle_parts(parts) };
+                Box::pin(async move {
+                    let result = checkpoints.store_delta(parts, is_complete).await;
+                    StorageJobResult::Saved(FinishedSave { result, held })
+                })
             }
-            let result = checkpoints.store_delta(parts, is_complete).await.map(Some);
-            StorageJobResult::Saved(FinishedSave { kind: SaveKind::Delta, result, held })
-        }));
+            None => {
+                let checkpoint::Saved { version, parts } = checkpoint::save(checkpoints.version());
+                let changed = SavedParts { version, parts: bundle_parts(parts) };
+                Box::pin(async move {
+                    let result = checkpoints.store_checkpoint(changed).await.map(|()| None);
+                    StorageJobResult::Saved(FinishedSave { result, held })
+                })
+            }
+        });
     }
 
-    /// Begins a checkpoint, which `store` writes. Poll it before the replica is called again.
-    pub fn begin_checkpoint(&mut self, kind: SaveKind, store: impl Future<Output = Result<(), String>> + 'static) {
-        let is_required = kind == SaveKind::Required;
-        self.is_behind |= is_required;
-        let held = self.held.extract_if(.., |output| is_required || !follows_delta(output)).collect();
-        self.job = Some(Box::pin(async move {
-            StorageJobResult::Saved(FinishedSave { kind, result: store.await.map(|()| None), held })
-        }));
-    }
-
-    /// Polls the jobs, and returns the results of those that have finished.
-    pub fn poll_jobs(&mut self) -> Vec<StorageJobResult> {
-        let delta = poll_job(&mut self.delta_job);
-        if let Some(StorageJobResult::Unchanged(_) | StorageJobResult::Saved(FinishedSave { result: Ok(_), .. })) =
-            delta
-        {
+    /// Polls the job, and returns its result if it has finished.
+    pub fn poll(&mut self) -> Option<StorageJobResult> {
+        let result = poll_job(&mut self.job)?;
+        if let StorageJobResult::Unchanged(_) | StorageJobResult::Saved(FinishedSave { result: Ok(_), .. }) = result {
             self.deltas_stored = self.deltas_taken;
         }
-        delta.into_iter().chain(poll_job(&mut self.job)).collect()
+        Some(result)
     }
-}
 
-/// Returns whether a delta releases this output, or only a checkpoint does.
-fn follows_delta(output: &HeldOutput) -> bool {
-    !matches!(output, HeldOutput::Saved(_))
+    /// Returns the output that can no longer be saved, because the replica has discarded its state.
+    pub fn note_reset(&mut self) -> Vec<HeldOutput> {
+        if self.load == LoadProgress::Loaded {
+            self.load = LoadProgress::Unloaded;
+        }
+        (self.is_final, self.recovering) = (false, None);
+        let waiting = std::mem::take(&mut self.compaction).saves.into_iter().map(HeldOutput::Save);
+        self.held.drain(..).chain(waiting).collect()
+    }
 }
 
 /// Polls a job, and removes it if it has finished.
@@ -218,9 +214,15 @@ pub fn poll_job<T>(job: &mut Option<Job<T>>) -> Option<T> {
     Some(result)
 }
 
-pub fn changed_parts(since: u64) -> SavedParts {
-    let checkpoint::Saved { version, parts } = checkpoint::save(since);
-    SavedParts { version, parts: bundle_parts(parts) }
+/// Merges the journal's parts, of which each writer has one. Every new instance of a shared store
+/// loads them, and each part costs it a call.
+fn merge_parts(parts: Vec<checkpoint::Part>) -> Vec<BundlePart> {
+    if parts.len() < 2 {
+        return bundle_parts(parts);
+    }
+    let chunks = Vec::from_iter(parts.into_iter().map(|part| part.chunk));
+    let merged = shared_store::merge(&chunks).expect("the replica has just encoded these chunks");
+    vec![BundlePart::of_merged_delta(merged)]
 }
 
 pub fn bundle_parts(parts: Vec<checkpoint::Part>) -> Vec<BundlePart> {

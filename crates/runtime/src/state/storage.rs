@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use crate::clock::steady;
-use crate::state::private::PrivateStore;
-use crate::state::saves::{HeldOutput, LoadProgress, SaveQueue, SharedOutput};
+use crate::state::saves::{HeldOutput, LoadProgress, SaveQueue, SaveRequest};
 use crate::state::shared::SharedStore;
 
 pub enum Storage {
     None,
-    Private(Box<PrivateStore>),
+    Directory(Box<SaveQueue>),
     Shared(Box<SharedStore>),
 }
 
@@ -17,7 +16,7 @@ impl Storage {
     pub fn saves(&self) -> Option<&SaveQueue> {
         match self {
             Self::None => None,
-            Self::Private(store) => Some(&store.saves),
+            Self::Directory(saves) => Some(saves),
             Self::Shared(store) => Some(&store.saves),
         }
     }
@@ -25,7 +24,7 @@ impl Storage {
     pub fn saves_mut(&mut self) -> Option<&mut SaveQueue> {
         match self {
             Self::None => None,
-            Self::Private(store) => Some(&mut store.saves),
+            Self::Directory(saves) => Some(saves),
             Self::Shared(store) => Some(&mut store.saves),
         }
     }
@@ -33,7 +32,7 @@ impl Storage {
     pub fn shared(&mut self) -> Option<&mut SharedStore> {
         match self {
             Self::Shared(store) => Some(store),
-            Self::None | Self::Private(_) => None,
+            Self::None | Self::Directory(_) => None,
         }
     }
 
@@ -59,15 +58,6 @@ impl Storage {
         self.saves()?.error.as_deref()
     }
 
-    /// Returns whether changes are stored as deltas, which responses may wait for.
-    pub fn uses_journal(&self) -> bool {
-        match self {
-            Self::None => false,
-            Self::Private(store) => store.uses_journal,
-            Self::Shared(_) => true,
-        }
-    }
-
     /// Returns whether a write is stored before its response even if the client did not ask for
     /// that. The process may get no time to store it afterwards.
     pub fn stores_every_write(&self) -> bool {
@@ -81,15 +71,15 @@ impl Storage {
 
     /// Returns whether the replica's first requests wait for a compaction.
     pub fn delays_first_requests(&self) -> bool {
-        matches!(self, Self::Shared(store) if store.compaction.is_overdue)
+        matches!(self, Self::Shared(store) if store.saves.compaction.is_overdue)
     }
 
     /// Returns the time of the next timer. Some timers run only while the replica `is_serving`.
     pub fn due(&self, is_serving: bool) -> Option<Duration> {
         match self {
             Self::None => None,
-            Self::Private(store) => store.saves.announce_at(),
-            Self::Shared(store) => store.due(is_serving),
+            Self::Directory(saves) => saves.announce_at(),
+            Self::Shared(store) => store.due(is_serving).into_iter().chain(store.saves.announce_at()).min(),
         }
     }
 
@@ -97,34 +87,10 @@ impl Storage {
         self.saves_mut().into_iter().for_each(SaveQueue::request_load);
     }
 
-    pub fn request_checkpoint(&mut self) {
-        match self {
-            Self::None => {}
-            Self::Private(store) => store.wants_checkpoint = true,
-            Self::Shared(store) => {
-                store.saves.held.push(HeldOutput::Shared(SharedOutput::DriverSave));
-                store.compaction.request_check();
-            }
-        }
-    }
-
-    pub fn request_final_checkpoint(&mut self) {
-        self.request_checkpoint();
-        if let Some(saves) = self.saves_mut() {
-            saves.is_final = saves.load == LoadProgress::Loaded;
-        }
-    }
-
-    /// Saves everything for the request `id` to `/v1/save`.
-    pub fn force_save(&mut self, id: u32) {
-        match self {
-            Self::None => {}
-            Self::Private(store) => {
-                store.wants_checkpoint = true;
-                store.saves.held.push(HeldOutput::Saved(id));
-            }
-            Self::Shared(store) => store.saves.held.push(HeldOutput::Shared(SharedOutput::ForcedSave(id))),
-        }
+    pub fn request_save(&mut self, request: SaveRequest) {
+        let Some(saves) = self.saves_mut() else { return };
+        saves.held.push(HeldOutput::Save(request));
+        saves.is_final |= matches!(request, SaveRequest::Final) && saves.load == LoadProgress::Loaded;
     }
 
     /// Returns whether writes must wait for further ones. `has_new_write` may begin such a wait.
@@ -159,16 +125,5 @@ impl Storage {
             store.siblings.held_frames.clear();
             store.missed.note_away(steady());
         }
-    }
-
-    /// Returns the output that can no longer be saved, because the replica has discarded its state.
-    pub fn note_reset(&mut self) -> Vec<HeldOutput> {
-        self.shared().into_iter().for_each(SharedStore::note_reset);
-        let Some(saves) = self.saves_mut() else { return Vec::new() };
-        if saves.load == LoadProgress::Loaded {
-            saves.load = LoadProgress::Unloaded;
-        }
-        (saves.is_final, saves.recovering) = (false, None);
-        std::mem::take(&mut saves.held)
     }
 }

@@ -14,10 +14,8 @@ use clap::Args;
 use dayfly_cli::Failure;
 use dayfly_common::settings::durability;
 use dayfly_engine::{
-    BrokerError, Cause, CheckpointStore, Confirm, DirectoryStore, Ended, Lease, Replica, ReplicaOptions, Runtime,
-    SystemWorld,
+    BrokerError, Cause, Confirm, DataDirectory, Ended, Lease, Replica, ReplicaOptions, Runtime, SystemWorld,
 };
-use dayfly_local_cluster::replicas_in;
 use dayfly_server::signals::Signals;
 use dayfly_server::{ConnectionLimits, HttpServer, ResponseSender, connection};
 use dayfly_server::{lifecycle, warnings};
@@ -108,19 +106,7 @@ pub fn run(args: &NodeArgs) -> Result<()> {
         options.lease = Lease::Standing { lease_ms: lease.as_millis() as u64 };
     }
     options.objects = replica::bucket(&values)?;
-    if let Some(directory) = replica::directory(&values) {
-        let checkpoints = DirectoryStore::open(directory)?;
-        let replicas = replicas_in(directory.as_ref()).unwrap_or_default();
-        if let (false, Some(one)) = (DirectoryStore::has_parts(directory.as_ref()), replicas.first()) {
-            let one = one.display();
-            bail!(
-                "{directory} was written by `dayfly up` and has one subdirectory per replica: set --data to one of \
-                 them, such as {one}"
-            );
-        }
-        checkpoints.try_writing()?;
-        options.vault = Some(Arc::new(checkpoints) as Arc<dyn CheckpointStore>);
-    }
+    options.directory = replica::directory(&values).map(DataDirectory::open).transpose()?;
     // The replica is single-threaded, and extra threads that share a CPU only add context switches.
     // With two CPUs, one thread reads requests and runs the replica, and the other only sends
     // responses.

@@ -1,11 +1,10 @@
 //! Validates the settings of `dayfly up`, and derives the local cluster's configuration from them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use dayfly_engine::{Lease, Limits, ReplicaOptions, SystemWorld, World};
-use dayfly_local_cluster::{ClusterDataDirectory, KillPolicy, LocalClusterSettings, LocalKeeperPolicy, Region};
+use dayfly_engine::{DataDirectory, Lease, Limits, ReplicaOptions, SystemWorld, World};
+use dayfly_local_cluster::{KillPolicy, LocalClusterSettings, LocalKeeperPolicy, Region};
 
 use crate::replica::{self, BrokerChoice};
 use crate::settings::table::{
@@ -81,11 +80,13 @@ impl UpPlan {
             renew_age: Duration::from_secs_f64(values.seconds(&RENEW)),
         };
         let broker = BrokerChoice::of(values)?;
+        let (regions, objects) = (regions(values, replicas)?, replica::bucket(values)?);
+        let directory = replica::directory(values).map(DataDirectory::open).transpose()?;
         Ok(Self {
             limits: replica::limits(values, (replicas_max + replicas_max / 2 + INSTANCES_SPARE) as u32),
             settings: LocalClusterSettings {
-                options: ReplicaOptions { lease, objects: replica::bucket(values)?, ..options },
-                regions: regions(values, replicas)?,
+                options: ReplicaOptions { lease, objects, directory, ..options },
+                regions,
                 is_new_cluster: broker.is_in_process(),
                 name_tag: if broker.is_in_process() { String::new() } else { random_name_prefix() },
                 concurrency: values.number(&CONCURRENCY) as usize,
@@ -93,7 +94,6 @@ impl UpPlan {
                 replicas_max,
                 queue_max: values.number(&REQUEST_BACKLOG) as usize,
                 seed,
-                data_directory: replica::directory(values).map(ClusterDataDirectory::open).transpose()?.map(Arc::new),
             },
             policy: ephemeral.then_some(policy),
             broker,

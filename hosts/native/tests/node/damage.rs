@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::process::{ServingProcess, broker, fresh_cluster, run};
 use super::{Cleanup, VISITS, default_args, node};
+use crate::up::cluster::UpTestCluster;
 
 const NO_LOG: &str = "--broker-log=false";
 const LOG: &str = "--broker-log=true";
@@ -29,7 +30,7 @@ fn store_and_truncate(cluster: &str, data: &Path, log: &str) -> PathBuf {
     increment(&writer, VISITS);
     assert_eq!(writer.stop("TERM").code, Some(0));
     let mut paths = fs::read_dir(data).expect("it exists").map(|entry| entry.expect("it can be read").path());
-    let path = paths.find(|path| path.extension().is_some_and(|it| it == "part")).expect("it is stored");
+    let path = paths.find(|path| path.to_string_lossy().contains("/dayfly+")).expect("it is stored");
     let bytes = fs::read(&path).expect("it can be read");
     fs::write(&path, &bytes[..bytes.len() - 1]).expect("it can be written");
     path
@@ -39,16 +40,16 @@ fn store_and_truncate(cluster: &str, data: &Path, log: &str) -> PathBuf {
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 fn damaged_file_is_replaced_with_the_data_of_a_peer_or_the_log() {
     for log in [NO_LOG, LOG] {
-        let (cluster, elsewhere) = (fresh_cluster("recover"), fresh_cluster("alone"));
-        let (_cleanup, directory) =
-            ([Cleanup(cluster.clone()), Cleanup(elsewhere.clone())], ScratchPath::new("recover"));
+        let cluster = fresh_cluster("recover");
+        let (_cleanup, directory) = (Cleanup(cluster.clone()), ScratchPath::new("recover"));
+        let data = directory.to_str().expect("UTF-8");
         let _peer = (log == NO_LOG).then(|| ready_node(&cluster, "b", &[log]));
         store_and_truncate(&cluster, &directory, log);
-        for cluster in [&cluster, &elsewhere] {
-            let process = ready_node(cluster, "a", &["--data", directory.to_str().expect("UTF-8"), log]);
-            assert_eq!(process.get(VISITS).json()["value"], 1, "{log}");
-            assert_eq!(process.stop("TERM").code, Some(0));
-        }
+        let process = ready_node(&cluster, "a", &["--data", data, log]);
+        assert_eq!(process.get(VISITS).json()["value"], 1, "{log}");
+        assert_eq!(process.stop("TERM").code, Some(0));
+        let alone = UpTestCluster::start(&["--cluster", &cluster, "--data", data]);
+        assert_eq!(alone.get(VISITS).json()["value"], 1, "{log}");
     }
 }
 
@@ -58,7 +59,9 @@ fn empty_log_or_peer_with_other_data_does_not_make_up_for_a_damaged_file() {
     for log in [NO_LOG, LOG] {
         let (former, cluster) = (fresh_cluster("former"), fresh_cluster("lacking"));
         let (_cleanup, directory) = ([Cleanup(former.clone()), Cleanup(cluster.clone())], ScratchPath::new("lacking"));
-        let path = store_and_truncate(&former, &directory, log);
+        let stored = store_and_truncate(&former, &directory, log);
+        let path = PathBuf::from(stored.to_string_lossy().replace(&former, &cluster));
+        fs::rename(stored, &path).expect("it is there");
         let peer = (log == NO_LOG).then(|| ready_node(&cluster, "b", &[log]));
         peer.iter().for_each(|peer| increment(peer, "/v1/data/gcounter/other"));
         let args = ["--listen", "127.0.0.1:0", "--data", directory.to_str().expect("UTF-8"), log];

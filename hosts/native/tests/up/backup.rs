@@ -79,11 +79,11 @@ fn a_failed_save_is_reported_and_the_next_one_is_complete() {
     drop(earlier);
     let cluster = start(&data, &["--replicas", "1", "--confirm", "broker"]);
     assert_eq!(cluster.run(&["save"]).0, 0);
-    fs::remove_dir_all(data.join("local-1")).expect("it can be removed");
+    fs::remove_dir_all(&data).expect("it can be removed");
     assert_eq!(increment(&cluster).status, 200);
     let (code, _, stderr) = cluster.run(&["save"]);
     assert!(code == 1 && stderr.contains("cannot be written") && stderr.contains("not_stored"), "{stderr}");
-    fs::create_dir(data.join("local-1")).expect("it can be created");
+    fs::create_dir(&data).expect("it can be created");
     assert_eq!(cluster.run(&["save", "--json"]).1, "{\"saved\":[\"local-1\"]}\n");
     drop(cluster);
     assert_eq!(start(&data, &[]).get("/v1/data?count=true").json()["count"], 2);

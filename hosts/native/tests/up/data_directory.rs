@@ -30,16 +30,10 @@ impl SharedTempDirectory {
         self.0.path().join("data").to_str().expect("UTF-8").to_owned()
     }
 
-    /// Returns the size in bytes and the path of every checkpoint part file.
-    fn parts(&self) -> Vec<(u64, PathBuf)> {
-        let within = |path: &Path| -> Vec<PathBuf> {
-            let entries = fs::read_dir(path).expect("it can be read");
-            entries.map(|entry| entry.expect("it can be read").path()).collect()
-        };
-        let directories = within(&self.0.path().join("data")).into_iter().filter(|path| path.is_dir());
-        let files = directories.flat_map(|directory| within(&directory));
-        let parts = files.filter(|path| path.extension().is_some_and(|extension| extension == "part"));
-        parts.map(|path| (fs::metadata(&path).expect("it is there").len(), path)).collect()
+    /// Returns the path of every file that holds data.
+    fn files(&self) -> Vec<PathBuf> {
+        let paths = fs::read_dir(self.data()).expect("it can be read").map(|entry| entry.expect("it is there").path());
+        paths.filter(|path| !path.ends_with("lock")).collect()
     }
 }
 
@@ -132,15 +126,12 @@ fn new_process_waits_for_its_predecessors_directory() {
     });
 }
 
-/// Stores a counter of 1 with this many replicas, and returns the path of one of its files.
-fn store_counter(directory: &SharedTempDirectory, replicas: usize) -> PathBuf {
-    let cluster = UpTestCluster::start(&["--replicas", &replicas.to_string(), "--data", &directory.data()]);
+/// Stores a counter of 1, and returns the path of its file.
+fn store_counter(directory: &SharedTempDirectory) -> PathBuf {
+    let cluster = UpTestCluster::start(&["--data", &directory.data()]);
     assert_eq!(increment(&cluster), 200);
-    for number in 1..=replicas {
-        cluster.wait_for_response(&format!("/replicas/local-{number}{VISITS}"), |it| it.json()["value"] == 1);
-    }
     cluster.stop("INT");
-    directory.parts().pop().expect("there are files").1
+    directory.files().pop().expect("there are files")
 }
 
 fn flip_last_bit(path: &Path) {
@@ -150,11 +141,11 @@ fn flip_last_bit(path: &Path) {
 }
 
 #[test]
-fn damaged_file_without_a_copy_prevents_startup() {
+fn damaged_file_prevents_startup() {
     let directory = SharedTempDirectory::new("damaged");
-    flip_last_bit(&store_counter(&directory, 1));
+    let kept = &store_counter(&directory);
+    flip_last_bit(kept);
     let stderr = run_expecting_failure(up(dayfly(), &directory.data()));
-    let [(_, kept)] = &directory.parts()[..] else { panic!("{:?}", directory.parts()) };
     let error = stderr.lines().last().unwrap_or_default();
     assert!(error.contains(&format!("{} is corrupt", kept.display())) && error.contains("backup"), "{stderr}");
     flip_last_bit(kept);
@@ -162,62 +153,35 @@ fn damaged_file_without_a_copy_prevents_startup() {
 }
 
 #[test]
-fn damaged_file_is_replaced_with_another_replicas_copy() {
-    let directory = SharedTempDirectory::new("copied");
-    flip_last_bit(&store_counter(&directory, 2));
-    for _ in 0..2 {
-        let cluster = UpTestCluster::start(&["--replicas", "1", "--data", &directory.data()]);
-        assert_eq!(cluster.get(VISITS).json()["value"], 1);
-        cluster.stop("INT");
-        assert_eq!(directory.parts().len(), 1);
-    }
-}
-
-#[test]
 fn only_the_owner_can_read_the_files() {
     let directory = SharedTempDirectory::new("private");
-    let part = store_counter(&directory, 1);
     let mode = |path: &Path| fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
-    assert_eq!(Vec::from_iter(part.ancestors().take(3).map(mode)), [0o600, 0o700, 0o700]);
-    // Earlier versions wrote such files.
-    set_mode(&part, 0o644);
-    UpTestCluster::start(&["--replicas", "1", "--data", &directory.data()]).stop("INT");
-    assert_eq!(Vec::from_iter(directory.parts().iter().map(|(_, path)| mode(path))), [0o600]);
+    assert_eq!(Vec::from_iter(store_counter(&directory).ancestors().take(2).map(mode)), [0o600, 0o700]);
 }
 
 #[test]
 fn unreadable_file_or_directory_prevents_startup() {
     let directory = SharedTempDirectory::new("unread");
     let data = directory.data();
-    let start_as = |program| {
-        let cluster = UpTestCluster::start_as(program, &["--replicas", "1", "--data", &data, "--save-seconds", "0.1"]);
-        cluster.wait_for_response("/readyz", |response| response.status == 200);
-        cluster
-    };
-    let start = || start_as(unprivileged_command(&directory));
-    // Each run writes a separate checkpoint part, and the second run's part is the largest.
-    let elements: Vec<String> = (0..1_000).map(|number| format!("element {number}")).collect();
-    for add in [&elements[..1], &elements[1..900], &elements[900..]] {
-        let cluster = start();
-        assert_eq!(cluster.send("POST", "/v1/data/gset/all", &json!({ "add": add })).status, 200);
-        cluster.stop("INT");
-    }
-    let (_, longest) = directory.parts().into_iter().max().expect("there are files");
-    for path in [longest.parent().expect("it is in a directory"), &longest] {
+    let start = || UpTestCluster::start_as(unprivileged_command(&directory), &["--replicas", "1", "--data", &data]);
+    let assert_fails = |path: &Path| {
         set_mode(path, 0);
         let stderr = run_expecting_failure(up(unprivileged_command(&directory), &data));
         let error = stderr.lines().last().unwrap_or_default();
-        assert!(error.contains(&format!("{data}/local-1")) && error.contains("Permission denied"), "{stderr}");
-        if path.is_dir() {
-            set_mode(path, 0o700);
-        }
-    }
-    for (_, path) in directory.parts() {
-        set_mode(&path, 0o600);
-    }
-    let whole = start();
-    let value = whole.get("/v1/data/gset/all").json()["value"].clone();
-    assert_eq!(value.as_array().map(Vec::len), Some(elements.len()));
+        assert!(error.contains(&*path.to_string_lossy()) && error.contains("Permission denied"), "{stderr}");
+        set_mode(path, 0o777);
+    };
+    // An earlier release has stored each replica's state in such a subdirectory.
+    let old = Path::new(&data).join("local-1");
+    fs::create_dir_all(&old).expect("it can be made");
+    set_mode(Path::new(&data), 0o777);
+    assert_fails(&old);
+    fs::remove_dir(&old).expect("it is empty");
+    let cluster = start();
+    assert_eq!(increment(&cluster), 200);
+    cluster.stop("INT");
+    assert_fails(&directory.files()[0]);
+    assert_eq!(start().get(VISITS).json()["value"], 1);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! and shutdown.
 
 mod backup;
-mod cluster;
+pub mod cluster;
 mod data_directory;
 mod defaults;
 mod doc_examples;

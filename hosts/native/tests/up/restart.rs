@@ -160,12 +160,10 @@ fn stored_keys_are_readable_right_after_restart() {
 #[test]
 fn clients_and_log_report_checkpoint_loading() {
     let directory = RestartDataDirectory::new("loading");
-    let left = directory.0.path().join("local-1");
     let earlier = UpTestCluster::start(&["--replicas", "1", "--data", directory.path_str()]);
     assert_eq!(earlier.send("POST", "/v1/data/gset/old", &serde_json::json!({"add": [1]})).status, 200);
     earlier.stop("INT");
-    let files = fs::read_dir(&left).expect("it is there").filter_map(Result::ok).map(|entry| entry.path());
-    let part = files.filter(|path| path.extension().is_some_and(|found| found == "part")).min().expect("a part");
+    let part = wait_for_journal(directory.0.path());
     let contents = fs::read(&part).expect("it is there");
     fs::remove_file(&part).expect("it is there");
     make_pipe(&part);
@@ -185,10 +183,6 @@ fn clients_and_log_report_checkpoint_loading() {
     page.write(format!("GET {VISITS} HTTP/1.1\r\nhost: localhost\r\naccept: text/event-stream\r\n\r\n").as_bytes());
     let mut lines = BufReader::new(page.stream).lines().map_while(Result::ok);
     assert_eq!(lines.next().as_deref(), Some("HTTP/1.1 200 OK"));
-    // The replica has moved its predecessor's directory aside.
-    let directories = fs::read_dir(directory.0.path()).expect("it is there").filter_map(Result::ok);
-    let mut candidates = directories.map(|entry| entry.path().join(part.file_name().expect("it has a name")));
-    let part = candidates.find(|path| path.exists()).expect("it is there");
     // The blocked read gets the contents through the FIFO, and later reads find an ordinary file.
     let mut writer = File::options().write(true).open(&part).expect("the FIFO has a reader");
     fs::remove_file(&part).expect("it is there");
@@ -213,20 +207,21 @@ fn make_pipe(path: &Path) {
     assert!(Command::new("mkfifo").arg(path).status().expect("mkfifo runs").success());
 }
 
-/// Waits until a replica has finished saving a checkpoint in `directory`.
-fn wait_for_checkpoint(directory: &Path) {
+/// Waits until `directory` has a journal, and returns its path.
+fn wait_for_journal(directory: &Path) -> PathBuf {
     let began = Instant::now();
-    let is_part = |entry: fs::DirEntry| entry.path().extension().is_some_and(|found| found == "part");
-    let has_part = || fs::read_dir(directory).is_ok_and(|all| all.filter_map(Result::ok).any(is_part));
-    // The `commit` file exists while the checkpoint's files are still being moved into place.
-    while !has_part() || directory.join("commit").exists() {
+    loop {
+        let mut paths = fs::read_dir(directory).expect("it is there").filter_map(Result::ok).map(|entry| entry.path());
+        if let Some(journal) = paths.find(|path| !path.ends_with("lock") && path.extension().is_none()) {
+            return journal;
+        }
         assert!(began.elapsed() < TIMEOUT, "nothing is stored in {}", directory.display());
         thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Simulates a disk that hangs while a replica saves a write. The replica's directory is moved
-/// aside and replaced by a FIFO, which blocks when opened.
+/// Simulates a disk that hangs while a replica saves a write, and whose flush then fails. The
+/// journal is moved aside and replaced by a FIFO, which blocks when opened.
 struct HangingDisk {
     place: PathBuf,
     aside: PathBuf,
@@ -241,20 +236,19 @@ impl HangingDisk {
             assert_eq!(send_request(address, "POST", VISITS, &format!(r#"{{"increment":{amount}}}"#)).status, 200);
         };
         add(1);
-        let hanging = Self { place: directory.0.path().join("local-1"), aside: directory.0.path().join("aside") };
-        wait_for_checkpoint(&hanging.place);
+        let hanging = Self { place: wait_for_journal(directory.0.path()), aside: directory.0.path().join("aside") };
         fs::rename(&hanging.place, &hanging.aside).expect("it is there");
         make_pipe(&hanging.place);
         add(10);
         (cluster, hanging)
     }
 
-    /// Restores the directory and unblocks the pending save.
+    /// Restores the journal and unblocks the pending save.
     fn restore(self) {
         let pipe = self.place.with_extension("pipe");
         fs::rename(&self.place, &pipe).expect("it is there");
         fs::rename(&self.aside, &self.place).expect("it is there");
-        File::options().write(true).open(&pipe).expect("the FIFO has a reader");
+        fs::read(&pipe).expect("the FIFO has a writer");
         fs::remove_file(&pipe).expect("it is there");
     }
 }
@@ -288,26 +282,21 @@ fn second_signal_reports_unsaved_state() {
 #[test]
 fn failed_save_sets_exit_code() {
     let directory = RestartDataDirectory::new("gone");
-    let mut cluster = UpProcessWithStderr::start(&["--replicas", "2", "--data", directory.path_str()]);
+    let mut cluster =
+        UpProcessWithStderr::start(&["--data", directory.path_str(), "--confirm=broker", "--save-seconds=0"]);
     let address = cluster.address();
     assert_eq!(send_request(address, "POST", VISITS, r#"{"increment":1}"#).status, 200);
-    fs::remove_dir_all(directory.0.path().join("local-2")).expect("it is there");
+    fs::remove_dir_all(directory.0.path()).expect("it is there");
     cluster.signal("INT");
     assert_eq!(cluster.wait_for_exit().code(), Some(1), "{}", cluster.stderr());
     let stderr = cluster.wait_for_stderr("some replicas did not shut down cleanly");
-    assert!(stderr.contains("local-2") && !stderr.contains("local-1 "), "{stderr}");
+    assert!(stderr.contains(&format!("{} cannot be written", directory.path_str())), "{stderr}");
 }
 
 #[test]
-fn restart_adopts_and_removes_leftover_directories() {
+fn restart_with_fewer_replicas_loads_the_writes_of_all() {
     let directory = RestartDataDirectory::new("data");
-    let subdirectories = || {
-        let entries = fs::read_dir(directory.0.path()).expect("it is there");
-        entries.filter(|entry| entry.as_ref().is_ok_and(|entry| entry.path().is_dir())).count()
-    };
     for run in 0..3 {
-        // Each run has one replica fewer than the last, so one replica must also load the data
-        // directory of the missing one.
         let replicas = (4 - run).to_string();
         let cluster =
             UpTestCluster::start(&["--replicas", &replicas, "--data", directory.path_str(), "--save-seconds", "0.2"]);
@@ -319,6 +308,5 @@ fn restart_adopts_and_removes_leftover_directories() {
             cluster.wait_for_response(&path, |response| response.json()["value"] == run + 1);
         }
         cluster.stop("INT");
-        assert_eq!(subdirectories(), 4 - run, "what was inherited is removed");
     }
 }

@@ -99,7 +99,10 @@ impl EventLoop {
                     let id = request.id;
                     self.pending.push(fetch::send(request).map(move |it| Event::Fetched(id, it)).boxed_local());
                 }
-                Command::ReadFile((id, _)) => {
+                Command::ReadFile((id, _))
+                | Command::StoreListIn((id, _))
+                | Command::StoreAppend((id, ..))
+                | Command::StoreRename((id, ..)) => {
                     self.pending.push(ready(Event::Failed(id, "a Spin guest has no files")).boxed_local());
                 }
                 Command::StoreList(id) => self.store.lists.push(id),

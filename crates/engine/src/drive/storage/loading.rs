@@ -10,16 +10,16 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 
-use super::Checkpointer;
+use super::directory::DirectorySession;
+use super::objects::ObjectStoreSession;
+use super::{Checkpointer, Store};
 use crate::archive::ObjectCheckpoints;
 use crate::checkpoint::{CheckpointError, Loaded};
 use crate::contract::Part;
 use crate::drive::LoopExit;
 use crate::drive::component::DrivenInstance;
-use crate::drive::object_storage::ObjectStoreSession;
 use crate::instance::not_started;
 use crate::lost::CallError;
-use crate::options::ReplicaOptions;
 
 /// Interval at which the component is called during a load, so that it can announce to its peers
 /// that it is still loading.
@@ -28,8 +28,7 @@ const CALL_INTERVAL: Duration = Duration::from_millis(300);
 /// A checkpoint that has been read, but not joined into the replica's state.
 pub(super) struct ReadCheckpoint {
     loaded: Loaded,
-    /// The object store that it came from, if any.
-    archive: Option<Arc<ObjectCheckpoints>>,
+    store: Store,
 }
 
 impl Checkpointer {
@@ -40,7 +39,8 @@ impl Checkpointer {
         self.finish_saving(component).await;
         // A restarted component numbers its versions from zero again.
         self.saved_version = 0;
-        self.session.get(component.epoch).archived = None;
+        let session = self.session.get(component.epoch);
+        (session.store, session.cleanup) = (None, None);
         self.recovering = None;
         let Some(checkpoint) = read(component).await? else { return Ok(()) };
         let damaged = &checkpoint.loaded.broken;
@@ -56,51 +56,55 @@ impl Checkpointer {
     /// any two tasks, so that no request is served from an unchecked state.
     pub(in crate::drive) async fn finish_recovery(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
         let Some(checkpoint) = self.recovering.take_if(|_| component.driver.is_complete()) else { return Ok(()) };
-        let Loaded { parts, broken } = &checkpoint.loaded;
+        let Loaded { parts, broken, .. } = &checkpoint.loaded;
         let intact = parts.iter().map(|part| part.chunk.as_slice());
         recovery::check(&mut component.instance, broken, intact).map_err(not_started)?;
         self.join(component, checkpoint).await?;
+        // This replaces the damaged data.
+        drop(self.request_save(component));
         warn!(replica = component.connection.name(), "recovered the damaged data from a peer or the broker log");
         Ok(())
     }
 
     async fn join(&mut self, component: &mut DrivenInstance, checkpoint: ReadCheckpoint) -> Result<(), LoopExit> {
-        let (epoch, has_parts) = (component.epoch, !checkpoint.loaded.parts.is_empty());
-        join_parts(component, checkpoint.loaded.parts).await?;
+        let ReadCheckpoint { loaded: Loaded { parts, writes, .. }, mut store } = checkpoint;
+        let (epoch, has_parts) = (component.epoch, !parts.is_empty());
+        join_parts(component, parts).await?;
+        if !writes.is_empty() {
+            let effects = component.instance.replay(&Vec::from_iter(writes.iter().map(Vec::as_slice)), false)?;
+            component.take(effects);
+        }
         if component.epoch != epoch {
             // The replica has discarded its state meanwhile, so the driver requests another load.
             return Ok(());
         }
-        let mut archived = checkpoint.archive.map(ObjectStoreSession::new);
-        if let Some(archived) = &mut archived {
-            archived.finish_load(component, &mut self.saved_version)?;
-        } else if let Some(store) = &component.options.vault {
-            store.note_recovered();
-            component.instance.check_cluster_keys()?;
-            if has_parts {
-                // Have the component check that the broker log contains the loaded data. The broker
-                // may have lost its log, and a replica that lacked this data may have recreated it.
-                // The new log would look intact, so only this check can detect the gap.
-                component.driver.doubt_log();
-            }
+        match &mut store {
+            Store::Objects(objects) => objects.finish_load(component, &mut self.saved_version)?,
+            Store::Directory(directory) => directory.finish_load(component)?,
         }
-        let session = self.session.get(epoch);
-        (session.is_loaded, session.archived) = (true, archived);
+        if has_parts && matches!(store, Store::Directory(_)) {
+            // Have the component check that the broker log contains the loaded data. The broker may
+            // have lost its log, and a replica that lacked this data may have recreated it. The new
+            // log would look intact, so only this check can detect the gap.
+            component.driver.doubt_log();
+        }
+        self.session.get(epoch).store = Some(store);
         Ok(())
     }
 }
 
-/// Returns `None` if the replica has no store. A failure of an object store stops the replica.
+/// Returns `None` if the replica has no store. A failure of the store stops the replica.
 async fn read(component: &mut DrivenInstance) -> Result<Option<ReadCheckpoint>, LoopExit> {
-    let archive = component.options.objects.clone().map(|objects| Arc::new(ObjectCheckpoints::new(objects)));
-    let loaded = match (&archive, component.options.vault.clone()) {
-        (Some(archive), _) => announcing(component, archive.load()).await?.map_err(|error| not_started(error.0))?,
-        (None, Some(store)) => announcing(component, store.load())
-            .await?
-            .unwrap_or_else(|error| Loaded { parts: Vec::new(), broken: vec![error.into()] }),
+    let store = match (component.options.objects.clone(), component.options.directory.clone()) {
+        (Some(objects), _) => Store::Objects(ObjectStoreSession::new(Arc::new(ObjectCheckpoints::new(objects)))),
+        (None, Some(path)) => Store::Directory(DirectorySession::new(path, &component.options.config.cluster)),
         (None, None) => return Ok(None),
     };
-    Ok(Some(ReadCheckpoint { loaded, archive }))
+    let loaded = match &store {
+        Store::Objects(objects) => announcing(component, objects.archive.load()).await?,
+        Store::Directory(directory) => announcing(component, directory.load()).await?,
+    };
+    Ok(Some(ReadCheckpoint { loaded: loaded.map_err(|error| not_started(error.0))?, store }))
 }
 
 /// Awaits `reading`, and lets the component announce the load meanwhile.
@@ -122,7 +126,7 @@ async fn join_parts(component: &mut DrivenInstance, parts: Vec<Part>) -> Result<
             Err(CallError::Refused(reason)) => {
                 // A missing cluster key is the clearer error.
                 component.instance.check_cluster_keys()?;
-                return Err(not_started(recovery::rejected(name_of(&component.options, &part), &reason)).into());
+                return Err(not_started(recovery::rejected(&part.key, &reason)).into());
             }
             Err(CallError::Lost(lost)) => return Err(lost.into()),
         }
@@ -132,13 +136,6 @@ async fn join_parts(component: &mut DrivenInstance, parts: Vec<Part>) -> Result<
         }
     }
     Ok(())
-}
-
-fn name_of(options: &ReplicaOptions, part: &Part) -> String {
-    match (&options.objects, &options.vault) {
-        (Some(objects), _) => format!("the object in {objects} with the part {}", part.key),
-        (None, store) => store.as_ref().map(|store| store.name_of(part)).unwrap_or_default(),
-    }
 }
 
 async fn announce(component: &mut DrivenInstance) -> Result<(), LoopExit> {

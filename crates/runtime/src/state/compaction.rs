@@ -1,4 +1,4 @@
-//! How far the compaction of a shared store has come.
+//! How far the compaction of the store has come.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use dayfly_common::storage::LoadedValues;
 use dayfly_common::storage::shared::StepStart;
 
 use crate::clock::steady;
-use crate::state::saves::{Checkpoints, Job};
+use crate::state::saves::{Checkpoints, Job, SaveRequest};
 
 /// The pause before each step, in which responses leave the instance and new requests are served.
 const STEP_PAUSE: Duration = Duration::from_millis(20);
@@ -28,8 +28,8 @@ pub struct CompactionProgress {
     pub wants_check: bool,
     /// Whether the instance's first requests wait for the compaction.
     pub is_overdue: bool,
-    /// The requests to `/v1/save` that wait for it, so that a key rotation has a known end.
-    pub saves: Vec<u32>,
+    /// The saves that wait for it, so that a key rotation has a known end.
+    pub saves: Vec<SaveRequest>,
 }
 
 impl CompactionProgress {
@@ -43,10 +43,9 @@ impl CompactionProgress {
         self.schedule();
     }
 
-    pub fn request_step(&mut self, checkpoints: &Checkpoints) {
-        if self.next_at.is_none() && checkpoints.wants_step() {
-            self.schedule();
-        }
+    /// Begins the next step without a pause, because something waits for the compaction.
+    pub fn hurry(&mut self) {
+        self.next_at = self.next_at.map(|_| steady());
     }
 
     /// Drops the current step, whose values a new load makes unknown.
@@ -68,7 +67,7 @@ impl CompactionProgress {
         self.next_at.filter(|_| !self.is_stepping)
     }
 
-    fn schedule(&mut self) {
+    pub fn schedule(&mut self) {
         self.next_at.get_or_insert_with(|| steady() + STEP_PAUSE);
     }
 }

@@ -1,18 +1,17 @@
-//! Connects the event loop to checkpoints in an object store. Cleanup runs as a background task,
-//! which sends its component calls to the event loop.
+//! Connects the event loop to checkpoints in an object store.
 
 use std::sync::Arc;
 
 use dayfly_common::storage::BundlePart;
-use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinHandle;
 
-use super::LoopExit;
-use super::component::DrivenInstance;
+use super::background::{CleanupResult, CleanupTask, ComponentProxy};
+use super::{Checkpointer, SaveFuture};
 use crate::archive::{ObjectCheckpoints, PartSink, ReplicaAccess};
-use crate::broker::BoxFuture;
 use crate::checkpoint::CheckpointError;
 use crate::contract::{self, Saved};
+use crate::drive::LoopExit;
+use crate::drive::component::DrivenInstance;
+use crate::instance::to_storage_parts;
 use crate::lost::CallError;
 
 /// Listing the store costs as much as an upload, so cleanup lists it only after this many bytes of
@@ -23,13 +22,11 @@ const UNLISTED_ROUNDS_MAX: u32 = 60;
 /// Number of saves after which cleanup runs even if no periodic save is due.
 const SAVES_PER_CLEANUP_MAX: u32 = 32;
 
-/// A replica's object store bookkeeping, which lasts until the replica restarts. Dropping it aborts
-/// its background task.
+/// A replica's object store bookkeeping, which lasts until the replica restarts.
 pub(super) struct ObjectStoreSession {
-    archive: Arc<ObjectCheckpoints>,
+    pub(super) archive: Arc<ObjectCheckpoints>,
     /// The version of the state from which the component's next delta starts.
     journal_version: Option<u64>,
-    background: Option<StorageTask>,
     /// Whether there may be objects to delete or compact.
     needs_cleanup: bool,
     /// Whether cleanup should run after the current save.
@@ -45,56 +42,16 @@ pub(super) struct ObjectStoreSession {
     generation: u64,
 }
 
-/// A background task that cleans up the store. It returns `true` if no cleanup remains.
-struct StorageTask {
-    task: JoinHandle<Result<bool, CheckpointError>>,
-    calls: mpsc::Receiver<Call>,
-}
-
-impl Drop for StorageTask {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-/// A future that performs a save once it is polled.
-pub(super) type SaveFuture = BoxFuture<'static, Result<(), CheckpointError>>;
-
-/// A closure that the event loop runs with the component and the last saved version of its state.
-type Call = Box<dyn FnOnce(&mut DrivenInstance, u64) -> Result<(), LoopExit> + Send>;
-
-/// A message from the background task: a component call to run, or the task's result.
-pub(super) enum StorageTaskEvent {
-    Call(Call),
-    Done(Result<bool, CheckpointError>),
-}
-
 impl ObjectStoreSession {
     pub(super) fn new(archive: Arc<ObjectCheckpoints>) -> Self {
         Self {
             archive,
             journal_version: None,
-            background: None,
             needs_cleanup: true,
             is_cleanup_due: false,
             saves: 0,
             unlisted_rounds: 0,
             generation: 0,
-        }
-    }
-
-    pub(super) fn is_busy(&self) -> bool {
-        self.background.is_some()
-    }
-
-    /// Waits for the next message from the background task. This method is cancel safe.
-    pub(super) async fn next(&mut self) -> StorageTaskEvent {
-        let Some(background) = &mut self.background else { return std::future::pending().await };
-        match background.calls.recv().await {
-            Some(call) => StorageTaskEvent::Call(call),
-            None => StorageTaskEvent::Done(
-                (&mut background.task).await.unwrap_or_else(|error| Err(CheckpointError(error.to_string()))),
-            ),
         }
     }
 
@@ -120,8 +77,7 @@ impl ObjectStoreSession {
 
     /// Records the result of a cleanup. Returns an error for each unreadable object, plus the
     /// cleanup's own error if it failed.
-    pub(super) fn finish_cleanup(&mut self, outcome: Result<bool, CheckpointError>) -> Vec<CheckpointError> {
-        self.background = None;
+    pub(super) fn finish_cleanup(&mut self, outcome: CleanupResult) -> Vec<CheckpointError> {
         self.needs_cleanup |= outcome != Ok(true);
         let mut problems = self.archive.unread();
         problems.extend(
@@ -158,12 +114,10 @@ impl ObjectStoreSession {
         Ok(Some(Box::pin(async move { archive.append(to_storage_parts(parts), delta).await })))
     }
 
-    /// Starts a cleanup if one is due. The replica must have finished bootstrapping, because
-    /// cleanup may join stored parts into its state.
-    pub(super) fn clean_up_if_due(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
-        let is_due = self.is_cleanup_due || self.saves >= SAVES_PER_CLEANUP_MAX;
-        if !is_due || self.background.is_some() || !component.driver.is_complete() {
-            return Ok(());
+    /// Begins a cleanup if one is due.
+    pub(super) fn clean_up_if_due(&mut self, component: &mut DrivenInstance) -> Result<Option<CleanupTask>, LoopExit> {
+        if !self.is_cleanup_due && self.saves < SAVES_PER_CLEANUP_MAX {
+            return Ok(None);
         }
         self.is_cleanup_due = false;
         let generation = component.instance.folding_generation()?;
@@ -173,45 +127,12 @@ impl ObjectStoreSession {
             || self.generation != generation
             || self.unlisted_rounds >= UNLISTED_ROUNDS_MAX
             || self.archive.added_bytes() >= UNLISTED_BYTES_MAX;
-        let (archive, (sender, calls)) = (Arc::clone(&self.archive), mpsc::channel(1));
-        let task = if should_list {
-            (self.needs_cleanup, self.unlisted_rounds, self.generation) = (false, 0, generation);
-            tokio::spawn(async move { archive.clean_up(&ComponentProxy { calls: sender }).await })
-        } else if has_saved {
-            tokio::spawn(async move {
-                // Keep the sender alive, because the event loop treats a closed channel as the end
-                // of the task.
-                let _sender = sender;
-                archive.prune().await.map(|()| true)
-            })
-        } else {
-            return Ok(());
-        };
-        self.background = Some(StorageTask { task, calls });
-        Ok(())
-    }
-}
-
-/// Lets a background task call the component through the event loop.
-struct ComponentProxy {
-    calls: mpsc::Sender<Call>,
-}
-
-impl ComponentProxy {
-    async fn call<T: Send + 'static>(
-        &self,
-        call: impl FnOnce(&mut DrivenInstance, u64) -> Result<T, LoopExit> + Send + 'static,
-    ) -> Result<T, CheckpointError> {
-        let (result_sender, result) = oneshot::channel();
-        let call = move |component: &mut DrivenInstance, saved_version| {
-            if component.driver.is_complete() {
-                drop(result_sender.send(call(component, saved_version)?));
-            }
-            Ok(())
-        };
-        // If the call is not executed, its response sender is dropped and the `await` below fails.
-        let _ = self.calls.send(Box::new(call)).await;
-        result.await.map_err(|_| CheckpointError("the replica does not have the complete state".to_owned()))
+        let archive = Arc::clone(&self.archive);
+        if !should_list {
+            return Ok(has_saved.then(|| CleanupTask::spawn(async move |_| archive.prune().await.map(|()| true))));
+        }
+        (self.needs_cleanup, self.unlisted_rounds, self.generation) = (false, 0, generation);
+        Ok(Some(CleanupTask::spawn(async move |replica| archive.clean_up(&replica).await)))
     }
 }
 
@@ -228,16 +149,13 @@ impl ReplicaAccess for ComponentProxy {
     }
 
     async fn snapshot(&self) -> Result<(Vec<BundlePart>, Vec<String>), CheckpointError> {
-        let snapshot = |component: &mut DrivenInstance, saved_version| {
-            let unsaved = component.instance.save(saved_version)?.parts.into_iter().map(|part| part.key).collect();
+        let snapshot = |component: &mut DrivenInstance, storage: &mut Checkpointer| {
+            let unsaved =
+                component.instance.save(storage.saved_version)?.parts.into_iter().map(|part| part.key).collect();
             Ok((to_storage_parts(component.instance.save(0)?.parts), unsaved))
         };
         self.call(snapshot).await
     }
-}
-
-fn to_storage_parts(parts: Vec<contract::Part>) -> Vec<BundlePart> {
-    parts.into_iter().map(|part| BundlePart { key: part.key, chunk: part.chunk }).collect()
 }
 
 /// Joins parts into the component's state. Returns the reason if it rejected one.
