@@ -38,6 +38,7 @@ const COSTS: &str = "costs";
 const EMBEDDED: &str = "embedded";
 /// Benchmarks each feature through each interface, and compares it with Redis.
 const FEATURES: &str = "features";
+const STORED: &str = "embedded/stored";
 /// Benchmarks functions that write to one bucket.
 const BUCKET: &str = "bucket";
 const BENCHES: [&str; 11] =
@@ -59,6 +60,7 @@ pub struct BenchArgs {
     /// benchmarks run, because the others are slow. "features" compares each feature with Redis,
     /// and "features/TEXT" the jobs whose name contains that text. "embedded/memory" compares the
     /// npm package's memory per item with Redis, and "embedded/start" its start.
+    /// "embedded/stored" measures writes to a directory.
     /// "embedded/workers" compares a Cloudflare Worker's calls with a plain Durable Object.
     /// "bucket" measures functions that write to one bucket.
     #[arg(verbatim_doc_comment)]
@@ -140,15 +142,21 @@ fn run_in_node(workspace: &Workspace, args: &BenchArgs) -> Result<()> {
     let (script, needs_broker) = match filter {
         "embedded/memory" => ("bench/memory.js", false),
         "embedded/workers" => ("bench/workers.js", false),
+        STORED => ("bench/stored.js", false),
         "embedded/start" => ("bench/start.js", true),
         _ if filter.starts_with(FEATURES) => ("bench/features/index.js", true),
-        _ => bail!("select embedded/memory, embedded/start or embedded/workers"),
+        _ => bail!("select embedded/memory, embedded/start, embedded/stored or embedded/workers"),
     };
     debian::require_server("redis-server", "redis-server")?;
     let mut node = Command::new("node");
     node.current_dir(embedded::build(workspace)?).arg(script).args(args.arguments());
-    if filter.starts_with(FEATURES) {
+    if filter == STORED {
+        debian::require_server("strace", "strace")?;
+    }
+    if filter == STORED || filter.starts_with(FEATURES) {
         node.env("DAYFLY", DayflyBinary::build(workspace, &[])?.path());
+    }
+    if filter.starts_with(FEATURES) {
         node.env("DAYFLY_TEST_PYTHON", clients::python_tools(workspace)?.path("python"));
     }
     let rabbitmq = needs_broker.then(|| RabbitMq::start_fresh(workspace, "rabbitmq-benches")).transpose()?;

@@ -6,6 +6,7 @@ pub mod driving;
 pub mod http;
 pub mod jwks;
 pub mod memory_broker;
+pub mod metrics;
 mod rng;
 pub mod settings;
 pub mod short;

@@ -74,7 +74,7 @@ pub trait KeyValueBackend {
         ready(Err(NO_DIRECTORY.to_owned()))
     }
 
-    /// Renames a file, if it exists.
+    /// Renames a file if it exists, and flushes it.
     fn rename(&self, _from: &str, _to: &str) -> impl Future<Output = Result<(), String>> {
         ready(Err(NO_DIRECTORY.to_owned()))
     }
@@ -131,9 +131,10 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         catalog.preserved.insert(key.to_owned());
     }
 
-    /// Makes the next compaction rewrite the whole state, for example after a key rotation.
+    /// Makes the compaction replace all known values, for example after a key rotation.
     pub fn replace_all(&self) {
-        self.catalog().replaces_all = true;
+        let mut catalog = self.catalog();
+        (catalog.replaces_all, catalog.condemned) = (true, catalog.known.keys().cloned().collect());
     }
 
     /// Records a version of the component's state that is stored. The next checkpoint has all

@@ -40,7 +40,6 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use self::component::DrivenInstance;
 use self::connection::{ConnectionEvent, ConnectionManager};
 pub(crate) use self::counters::Counters;
-pub use self::counters::{Latency, Received, Sent, Traffic, Volume};
 use self::native::{ConfirmWaiter, DriverClock, QueuedInvocation, ResponseChannel, SaveOutcome};
 use self::recycling::Recycler;
 use self::replay::{LogReadResult, LogReplayer};
@@ -308,6 +307,8 @@ impl EventLoop {
             self.watches.notify(&mut self.component, &mut self.storage)?;
             self.webhooks.begin(&mut self.component, &mut self.storage)?;
             self.storage.save_if_awaited(&mut self.component)?;
+            // A forced save may have found nothing to store.
+            self.storage.clean_up_if_due(&mut self.component)?;
             self.watches.release(self.component.connection.name());
             self.publish_report();
             if !self.component.driver.is_waking() && !self.component.driver.is_draining() {
@@ -539,7 +540,7 @@ impl EventLoop {
                     self.component.take(effects);
                 }
                 Task::Settle(receipts) => {
-                    self.counters.settled(&receipts);
+                    self.counters.lock().note_settled(&receipts);
                     let receipts: Vec<Receipt> = receipts.into_iter().map(Receipt::from).collect();
                     let effects = self.component.instance.settle(&receipts)?;
                     self.component.take(effects);

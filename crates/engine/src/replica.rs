@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dayfly_common::metrics::Traffic;
 use dayfly_common::short::ShortSettings;
 use dayfly_driver::{BootstrapFallback, SETTLE_MAX, forget_lease};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -15,7 +16,7 @@ use tokio::task::AbortHandle;
 use crate::broker::{Attachment, Broker, BrokerError, Link, LogCreation};
 use crate::checkpoint::CheckpointError;
 use crate::contract::{Request, Response};
-use crate::drive::{self, Counters, LoopCommand, Traffic, Watched};
+use crate::drive::{self, Counters, LoopCommand, Watched};
 use crate::lost::{CallError, Lost};
 pub use crate::options::LEAVE_TIMEOUT;
 use crate::options::{Confirm, Grant, Lease, ReplicaOptions};
@@ -245,7 +246,7 @@ impl Replica {
 
     /// Returns the replica's traffic counters. This is cheap, since it does not call the component.
     pub fn traffic(&self) -> Traffic {
-        self.shared.counters.read()
+        *self.shared.counters.lock()
     }
 
     /// Returns a receiver that is notified of every status change.

@@ -117,6 +117,21 @@ async fn writes_continue_after_another_replica_has_sealed_and_replaced_the_journ
     assert!(files(&rig.path).len() < 40, "{:?}", files(&rig.path));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forced_save_finishes_under_steady_writes() {
+    let rig = Rig::new(&guest::replica_component(), Confirm::Stored);
+    let replica = rig.start_alone().await;
+    let mut writers = tokio::task::JoinSet::new();
+    for _ in 0..32 {
+        let replica = replica.clone();
+        writers.spawn(async move { while call(&replica, "POST", INCREMENT).await.starts_with("200") {} });
+    }
+    for _ in 0..20 {
+        tokio::time::timeout(TIMEOUT, replica.save()).await.expect("it finishes in time").expect("it saves");
+    }
+    assert!(writers.try_join_next().is_none(), "a write has failed");
+}
+
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn component_is_called_during_slow_load() {

@@ -61,12 +61,7 @@ impl ReplicaBackend for LocalClusterBackend {
     async fn metrics(&self) -> String {
         let platform = &self.0;
         let mut statuses: BTreeMap<String, StatusMetrics> = platform.statuses().await.into_iter().collect();
-        let observe = |replica: &Replica| ObservedReplica {
-            name: replica.name().to_owned(),
-            report: replica.report(),
-            traffic: replica.traffic(),
-            status: statuses.remove(replica.name()),
-        };
+        let observe = |replica: &Replica| metrics::observe(replica, statuses.remove(replica.name()));
         let replicas: Vec<ObservedReplica> = platform.replicas().iter().map(observe).collect();
         let mut page = Exposition::default();
         metrics::write_replicas(&mut page, &replicas);

@@ -31,6 +31,7 @@ mod home;
 mod lifecycle;
 mod link;
 mod message;
+mod metrics;
 mod mode;
 mod on_demand;
 mod recovery;

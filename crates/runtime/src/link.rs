@@ -164,7 +164,7 @@ impl ClusterLink {
     }
 }
 
-fn broker_route<'a, N: From<&'a str>>(route: &'a types::Route) -> Route<N> {
+pub fn broker_route<'a, N: From<&'a str>>(route: &'a types::Route) -> Route<N> {
     match route {
         types::Route::Everyone => Route::Everyone,
         types::Route::One(name) => Route::One(name.as_str().into()),

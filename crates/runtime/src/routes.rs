@@ -1,7 +1,8 @@
-//! The routes that the host serves itself: health checks, `/v1/wake` and `/v1/save`.
+//! The routes that the host serves itself: health checks, metrics, `/v1/wake` and `/v1/save`.
 
 use dayfly_common::http::HostError;
 use dayfly_common::http::wake::{self, WakeStatus};
+use dayfly_common::metrics;
 use serde_json::Value;
 
 use crate::link::ClusterLink;
@@ -14,7 +15,7 @@ use crate::state::saves::SaveRequest;
 const SAVE_PATH: &str = "/v1/save";
 /// An alias of the route for wake requests.
 pub const LINGER_PATH: &str = "/v1/linger";
-pub const PATHS: &str = "/v1/…, /healthz and /readyz";
+pub const PATHS: &str = "/v1/…, /healthz, /readyz and /metrics";
 
 pub fn is_host_route(path: &str) -> bool {
     !path.starts_with("/v1/") || is_wake(path) || path == SAVE_PATH
@@ -31,7 +32,7 @@ pub fn is_wake(path: &str) -> bool {
 
 /// Returns whether responses for this path show no data.
 pub fn is_monitoring(path: &str) -> bool {
-    matches!(path, "/v1/status" | "/v1/openapi.json")
+    matches!(path, "/v1/status" | "/v1/openapi.json" | metrics::PATH)
 }
 
 impl HostRuntime {
@@ -39,7 +40,9 @@ impl HostRuntime {
     pub(crate) fn route(&self, request: &Request) -> Option<PlainResponse> {
         let has_stopped = self.lifecycle.is_leaving || self.lifecycle.phase > RuntimePhase::Running;
         let error = match &*request.path {
-            "/healthz" | "/readyz" if !matches!(&*request.method, "GET" | "HEAD") => HostError::bad_method("GET, HEAD"),
+            "/healthz" | "/readyz" | metrics::PATH if !matches!(&*request.method, "GET" | "HEAD") => {
+                HostError::bad_method("GET, HEAD")
+            }
             "/healthz" if has_stopped => return Some(PlainResponse::new(503, "no replica\n")),
             "/healthz" => return Some(PlainResponse::new(200, "ok\n")),
             "/readyz" if has_stopped => HostError::retryable("ended", self.stop_message()),
@@ -47,7 +50,9 @@ impl HostRuntime {
                 return Some(self.readiness().map_or_else(Into::into, |()| PlainResponse::new(200, "ready\n")));
             }
             wake::PATH | SAVE_PATH if request.method != "POST" => HostError::bad_method("POST"),
-            path if !path.starts_with("/v1/") && !self.access.needs_token => HostError::no_such_path(PATHS),
+            path if !path.starts_with("/v1/") && path != metrics::PATH && !self.access.needs_token => {
+                HostError::no_such_path(PATHS)
+            }
             _ if has_stopped || self.is_retrying_start() => HostError::no_replica(&self.stop_message()),
             _ => return None,
         };
@@ -90,10 +95,14 @@ impl HostRuntime {
         self.driver.is_short() && has_loaded && !is_serving && self.link_error.is_none()
     }
 
-    /// Serves an authorized request for `/v1/wake`, `/v1/save` or a path outside the API.
+    /// Serves an authorized request for `/metrics`, `/v1/wake`, `/v1/save` or a path outside the API.
     pub(crate) fn serve_host_route(&mut self, id: u32, request: &Request) {
         if is_wake(&request.path) {
             return self.serve_wake(id, request);
+        }
+        if request.path == metrics::PATH {
+            let response = self.metrics();
+            return self.respond(id, response);
         }
         if request.path != SAVE_PATH {
             return self.respond(id, HostError::no_such_path(PATHS));

@@ -11,8 +11,9 @@ use serde_json::Value;
 
 use crate::clock::{millis, now, steady};
 use crate::credentials::RoleCredentials;
-use crate::link::ClusterLink;
+use crate::link::{ClusterLink, broker_route};
 use crate::message::{self, PlainResponse};
+use crate::metrics::HostCounters;
 use crate::mode::ProcessMode;
 use crate::replica::calls::{Call, Reply};
 use crate::replica::types::{Effects, Frame};
@@ -103,6 +104,7 @@ pub struct HostRuntime {
     pub(crate) is_blocked: bool,
     pub(crate) stall_detector: Watch,
     pub(crate) warnings: WarningCheck,
+    pub(crate) counters: HostCounters,
 }
 
 impl HostRuntime {
@@ -141,6 +143,7 @@ impl HostRuntime {
             is_blocked: false,
             stall_detector: Watch::new(now()),
             warnings: WarningCheck::default(),
+            counters: HostCounters::default(),
             name,
             settings,
         };
@@ -187,6 +190,9 @@ impl HostRuntime {
                 Action::ServeAnyone(serves) => self.link.serve_anyone(serves),
                 Action::Publish(frames) => {
                     self.link.remote().into_iter().for_each(|link| link.set_replayed(self.driver.replayed()));
+                    frames
+                        .iter()
+                        .for_each(|it| self.counters.traffic.note_sent::<&str>(&broker_route(&it.route), &it.body));
                     self.publish(frames);
                 }
                 Action::Acknowledge(tags) => self.link.acknowledge(&tags),

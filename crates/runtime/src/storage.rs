@@ -87,6 +87,7 @@ impl HostRuntime {
         let (Some(saves), error) = (self.storage.saves_mut(), result.err()) else { return };
         saves.is_behind = error.is_some();
         if error.is_some() {
+            self.counters.store_errors += 1;
             // Another attempt would double the wait for a store that does not respond.
             held.append(&mut saves.held);
         } else if saves.compaction.next_at.is_none() && saves.checkpoints.wants_step_after_save() {

@@ -24,7 +24,9 @@ impl HostRuntime {
     pub fn poll(&mut self) -> Turn {
         let _clocks = HeldClocks::new();
         let began = now();
-        let was_paused = self.stall_detector.gap(began).is_some();
+        let pause = self.stall_detector.gap(began);
+        let was_paused = pause.is_some();
+        pause.filter(|_| self.driver.is_awake()).into_iter().for_each(|length| self.counters.note_pause(length));
         self.stall_detector.expect(Duration::ZERO, began);
         if let Some(link) = self.link.remote() {
             if self.driver.is_linked() && was_paused {
@@ -141,6 +143,7 @@ impl HostRuntime {
             Task::Suspend => self.take(lifecycle::suspend()),
             Task::Leave => self.take(lifecycle::leave()),
             Task::Settle(receipts) => {
+                self.counters.traffic.note_settled(&receipts);
                 self.take(outbox::settle(&Vec::from_iter(receipts.iter().map(wit_receipt))));
                 if self.driver.awaits_resends() {
                     self.driver.follow_resends(resends::latest());
@@ -148,6 +151,7 @@ impl HostRuntime {
             }
             Task::Receive(bodies) => self.take(inbox::receive(&bodies)),
             Task::Replay(bodies, end) => {
+                bodies.iter().for_each(|body| self.counters.traffic.replayed.add(body));
                 let effects = checkpoint::replay(&bodies, end);
                 match crate::replica::access::needs_resealing() {
                     Ok(_) => self.take(effects),
@@ -195,6 +199,7 @@ impl HostRuntime {
                 SessionEvent::Servers(count) => self.note_servers(count),
                 SessionEvent::Settled(outcomes) => self.driver.settled(outcomes, now),
                 SessionEvent::Delivered(it) => {
+                    self.counters.traffic.note_received(it.source, &it.body, it.redelivered);
                     it.stored_with.into_iter().for_each(|label| self.note_stored_frame(&label, &it.body));
                     self.driver.delivered(it.source, it.tag, it.body, now);
                 }
@@ -236,6 +241,7 @@ impl HostRuntime {
         if self.link.remote().is_some_and(|link| link.take_log_doubt()) {
             self.driver.doubt_log();
         }
+        self.counters.traffic.note_connected(backlog as usize, self.link_error.is_some());
         if self.link_error.take().is_some() {
             self.log("info", "reconnected to the broker");
         }

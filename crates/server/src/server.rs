@@ -30,8 +30,7 @@ use super::{ServerBody, console, cors, request_id, save, watch, write};
 const BODY_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of characters of a path that are logged.
 const LOGGED_PATH_CHARS: usize = 200;
-/// The content type of `/metrics`: version 0.0.4 of the Prometheus text format.
-const METRICS_TYPE: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+const METRICS_TYPE: HeaderValue = HeaderValue::from_static(dayfly_common::metrics::CONTENT_TYPE);
 
 /// The source of replicas behind the HTTP server: a single node or a local cluster.
 pub trait ReplicaBackend: Clone + Send + Sync + 'static {

@@ -132,7 +132,7 @@ async function findBinary(/** @type {string} */ directory) {
   const path = join(directory, "lock");
   try {
     // On Windows, a locked file cannot be read.
-    const [pid] = /^\d+/.exec(await readFile(path, "utf8")) ?? [];
+    const [, pid] = /^(?:format-2 )?(\d+)/.exec(await readFile(path, "utf8")) ?? [];
     if (!pid || IS_WINDOWS) return undefined;
     if (process.platform !== "linux") return process.kill(Number(pid), 0) && pid;
     // In a container, a new process may have the id of the one that wrote the file.

@@ -88,9 +88,13 @@ export class DirectoryStore {
       await rm(path + PARTIAL, { force: true });
       throw error;
     }
+    await this.#flushNames();
+    return DONE;
+  }
+
+  async #flushNames() {
     // Windows cannot flush a directory.
     if (process.platform !== "win32") await flush(this.#directory, "r");
-    return DONE;
   }
 
   /** Only the flush waits for the disk. The other calls are faster than a trip to the thread pool. */
@@ -108,7 +112,14 @@ export class DirectoryStore {
   }
 
   async rename(/** @type {string} */ from, /** @type {string} */ to) {
-    await rename(join(this.#directory, from), join(this.#directory, to)).catch(unlessMissing);
+    const path = join(this.#directory, to);
+    try {
+      await rename(join(this.#directory, from), path);
+      await flush(path, "r+");
+      await this.#flushNames();
+    } catch (error) {
+      unlessMissing(error);
+    }
     return DONE;
   }
 

@@ -325,4 +325,22 @@ test("a nearly full store or budget for idempotency keys is logged once", () => 
   }
   assert.match(warnings().join("\n"), /^warn: the budget for idempotency keys is 8\d % full.*idempotency-mib.*$/);
   assert.deepEqual(warnings(), []);
+  assert.equal(host.send("/v1/status").json.caller_keys_full, false);
+  for (let n = 0; !host.exchanges.some(({ status }) => status === 507); host.run()) {
+    for (let at = 0; at < 100; at++) host.begin(COUNTER, { ...INCREMENT, headers: `idempotency-key: later-${n++}\n` });
+  }
+  assert.equal(host.send("/v1/status").json.caller_keys_full, true);
+});
+
+test("the metrics show the replica, its traffic and its store", () => {
+  const host = new VirtualHost({ ...STORED, name: "a" });
+  const sample = (name) =>
+    Number(new RegExp(`^dayfly_${name}{replica="a"} (.*)`, "m").exec(host.send("/metrics").body)[1]);
+  host.send(COUNTER, INCREMENT);
+  assert.deepEqual(["keys", "complete", "connected", "unstored"].map(sample), [1, 1, 1, 0]);
+  assert.ok(sample("confirm_seconds_count") > 0);
+  host.isStoreFull = true;
+  host.send(COUNTER, INCREMENT);
+  assert.deepEqual(["unstored", "vault_errors_total"].map(sample), [1, 1]);
+  assert.equal(host.send("/metrics", { caller: "network" }).status, 403);
 });

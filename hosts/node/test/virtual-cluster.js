@@ -141,7 +141,12 @@ export class VirtualProcess {
       else if (tag === "store-list") outcome = { tag: "keys", val: [...store.keys()] };
       else if (tag === "store-put") store.set(key, value);
       else if (tag === "store-delete") store.delete(key);
-      else if (store.has(key)) outcome = { tag: "value", val: store.get(key) };
+      else if (tag === "store-append") {
+        if (store.has(key)) store.set(key, Buffer.concat([store.get(key), value]));
+        else outcome = { tag: "failed", val: "the file does not exist" };
+      } else if (tag === "store-rename") {
+        if (store.has(key)) store.set(value, store.get(key)).delete(key);
+      } else if (store.has(key)) outcome = { tag: "value", val: store.get(key) };
       this.#call((runtime) => runtime.complete(id, outcome));
     });
   }

@@ -17,6 +17,8 @@ fn only_other_components_are_served_by_default() -> Result<()> {
         ensure!(response.status == 403 && String::from_utf8_lossy(&response.body).contains("token_keys"));
     }
     ensure!(public.get("/healthz")?.status == 200);
+    ensure!(public.get("/metrics")?.status == 403);
     ensure!(application.control()?.get("/v1/export")?.status == 200);
+    ensure!(String::from_utf8(application.control()?.get("/metrics")?.body)?.contains("\ndayfly_keys{"));
     Ok(())
 }

@@ -57,7 +57,9 @@ pub fn directory_by_npm_package(fixture: &Fixture, moment: OpenTime) -> Result<(
     replica.await_ready()?;
     fixture.compare(replica.url(), moment)?;
     replica.leave()?;
-    ensure!(!fs::read_dir(data.path()?)?.any(|entry| entry.is_ok_and(|it| it.path().is_dir())), "old files are left");
+    // The first release did not record which subdirectories were its own, so those stay.
+    let has_subdirectory = fs::read_dir(data.path()?)?.any(|entry| entry.is_ok_and(|it| it.path().is_dir()));
+    ensure!(has_subdirectory != fixture.stored("data").join("lock").exists(), "old files are left");
     let program = UpProcess::up(&fixture.with_key(&["--data", data.path()?, "--cluster", &cluster]))?;
     verify_cluster(fixture, "data", program.url(), moment)?;
     program.shut_down().map(|_| ())

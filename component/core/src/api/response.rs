@@ -413,6 +413,7 @@ mod tests {
             now: 6,
             keys: 7,
             full: false,
+            caller_keys_full: false,
             store_bytes: 8,
             usage: crate::api::UsageView { limit: 64, ..Default::default() },
             unsettled: 9,
@@ -470,6 +471,7 @@ mod tests {
                 "name": "n", "cluster": "c", "root": "00ff", "entries": 1, "writers": 2, "members": 3, "complete": true,
                 "incarnation": 4, "host": "h", "region": "r", "zone": "z", "component": "hash", "version": "0.1.0",
                 "awake_until": 5, "now": 6, "keys": 7, "store_bytes": 8, "full": false, "unsettled": 9,
+                "caller_keys_full": false,
                 "redone": 10,
                 "usage": {
                     "data": 0, "sequenced_keys": 0, "caller_keys": 0, "writers": 0, "views": 0, "limit": 64,

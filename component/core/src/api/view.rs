@@ -50,6 +50,8 @@ pub struct StatusView<'a> {
     pub store_bytes: u64,
     /// Whether the store has almost or entirely run out of room for new items.
     pub full: bool,
+    /// The same for the budget of caller-chosen idempotency keys.
+    pub caller_keys_full: bool,
     pub usage: UsageView,
     pub unsettled: u64,
     pub redone: u64,

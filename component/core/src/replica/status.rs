@@ -18,6 +18,7 @@ impl Replica {
         let unchecked = self.node.writer.id.map_or(0, |_| self.triggers.conditions().unchecked_count(&self.views));
         let awake_peers = || self.node.members.awake_peers(&self.node.name, turn.now);
         let peers = |complete| awake_peers().filter(|(_, member)| member.complete == complete).count() as u64;
+        let caller_keys_limit = self.node.writer.key_retention.budget_bytes;
         StatusView {
             name: &self.node.name,
             cluster: &self.node.config.cluster,
@@ -37,11 +38,12 @@ impl Replica {
             now: turn.now.0,
             store_bytes: self.node.store.bytes() as u64,
             full: self.node.store.is_full(self.node.config.store_bytes),
+            caller_keys_full: self.node.store.caller_key_bytes() >= caller_keys_limit - caller_keys_limit / 100,
             usage: UsageView {
                 store: self.node.store.usage(),
                 views: self.views.total_bytes(),
                 limit: self.node.config.store_bytes,
-                caller_keys_limit: self.node.writer.key_retention.budget_bytes,
+                caller_keys_limit,
             },
             unsettled: self.node.outbox.unsettled_writes() as u64,
             redone: counts.redone,

@@ -22,7 +22,7 @@ pub(super) struct Catalog {
     pub preserved: BTreeSet<String>,
     /// The values that the latest load found corrupt. The next checkpoint deletes them.
     pub corrupt: Vec<String>,
-    /// The subdirectories that a user has copied into the directory. They are never deleted.
+    /// The subdirectories that are loaded but never deleted, such as a user's copies.
     pub copies: Vec<String>,
     /// The journal that gets the next delta. It is taken out during an append.
     pub journal: Option<OpenJournal>,
@@ -34,6 +34,8 @@ pub(super) struct Catalog {
     pub version: u64,
     /// Whether the next compaction must rewrite the whole state.
     pub replaces_all: bool,
+    /// The values that must be replaced. A pass that had begun earlier leaves some of them.
+    pub condemned: Vec<String>,
     /// Whether the next step must seal the journal, and check that no file is missing.
     pub needs_audit: bool,
     /// How many values of other instances' passes were unread at the previous attempt at a step.
@@ -55,6 +57,7 @@ impl Catalog {
             base_bytes: 0,
             version: 0,
             replaces_all: false,
+            condemned: Vec::new(),
             needs_audit: false,
             unread_pass_values: 0,
         }
@@ -75,8 +78,9 @@ impl Catalog {
         self.copies.iter().any(|copy| key.starts_with(copy))
     }
 
-    pub fn has_part_files(&self) -> bool {
-        self.known.keys().any(|key| self.keys.kind(key) == Some(KeyKind::PartFile))
+    pub fn has_condemned_values(&self) -> bool {
+        self.condemned.iter().any(|key| self.known.contains_key(key))
+            || self.known.keys().any(|key| self.keys.kind(key) == Some(KeyKind::PartFile))
     }
 
     /// Returns the writers whose data is in the known checkpoints and journals.

@@ -10,7 +10,7 @@
 //! | 1 | `0xf1` again |
 //!
 //! Only a *sealed* journal is read, merged or deleted. Sealing renames it. Its writer does that
-//! when it is full, and states its length in the new name. Any instance that starts seals all
+//! when it is full, and states its length in the new name. Any instance that loads seals all
 //! journals, since it cannot tell whose writers are alive. A writer's next append then fails, and
 //! it stores that delta in a new journal.
 
@@ -158,7 +158,8 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         }
     }
 
-    pub(super) async fn seal_all_journals(&self, names: &[String]) -> Result<(), String> {
+    pub(super) async fn seal_all_journals(&self) -> Result<(), String> {
+        let names = if self.keys.is_directory() { self.values.keys().await? } else { Vec::new() };
         let renamings = Vec::from_iter(names.iter().filter_map(|name| match self.keys.kind(name)? {
             KeyKind::Journal { id } => Some((name, self.keys.sealed(id, None))),
             _ => None,

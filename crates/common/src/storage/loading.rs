@@ -60,6 +60,8 @@ struct ReadValues {
     known: BTreeMap<String, KnownValue>,
     /// The hashes of the part files so far. Each replica of `dayfly up` stored the same parts.
     part_hashes: BTreeSet<part_files::Hash>,
+    /// The hashes that each corrupt part file may have had.
+    corrupt_parts: BTreeMap<String, Vec<part_files::Hash>>,
 }
 
 impl ReadValues {
@@ -72,11 +74,22 @@ impl ReadValues {
             return drop(self.known.insert(key.to_owned(), known));
         }
         let part_key = match kind {
-            KeyKind::PartFile => part_files::part_key(key),
+            KeyKind::PartFile => {
+                self.corrupt_parts.insert(key.to_owned(), part_files::possible_hashes(value));
+                part_files::part_key(key)
+            }
             KeyKind::Sealed { .. } => value.get(journal::HEADER_BYTES..).and_then(bundle::first_key),
             _ => bundle::first_key(value).filter(|_| is_file),
         };
         self.loaded.broken.push(CorruptValue { key: key.to_owned(), part_key: part_key.map(str::to_owned) });
+    }
+
+    /// Counts a corrupt part file as read if another file had the same part.
+    fn forgive_copied_parts(&mut self) {
+        let has_copy = |it: &mut CorruptValue| {
+            self.corrupt_parts.get(&it.key).is_some_and(|all| all.iter().any(|hash| self.part_hashes.contains(hash)))
+        };
+        self.known.extend(self.loaded.broken.extract_if(.., has_copy).map(|it| (it.key, KnownValue::default())));
     }
 
     /// Adds a value to `loaded`. Returns `None` if it is corrupt.
@@ -119,17 +132,14 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     pub async fn load(&self) -> Result<LoadedValues, String> {
         self.catalog().forget_values();
         if self.keys.is_directory() {
-            let names = self.values.keys().await?;
-            self.prepare_part_files(&names).await?;
-            self.seal_all_journals(&names).await?;
+            self.prepare_part_files(&self.values.keys().await?).await?;
         }
         let read = self.read_unread(|_| true).await?;
         self.catalog().corrupt = read.loaded.broken.iter().map(|it| it.key.clone()).collect();
         Ok(self.note_read(read))
     }
 
-    /// Like [`Self::load`], but skips open journals, and the values that this instance has read or
-    /// written.
+    /// Like [`Self::load`], but skips the values that this instance has read or written.
     ///
     /// # Errors
     /// Fails if the store does, or if a value is corrupt.
@@ -178,12 +188,17 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     async fn read_unread(&self, is_wanted: impl Fn(&str) -> bool) -> Result<ReadValues, String> {
         let (mut read, mut is_whole) = (ReadValues::default(), false);
         while !std::mem::replace(&mut is_whole, true) {
+            self.seal_all_journals().await?;
             let listed = self.list().await?;
             let unread = listed.iter().filter(|key| is_wanted(key) && !self.catalog().has_read(key) && !read.has(key));
             let mut keys = Vec::from_iter(unread.filter_map(|key| Some((self.keys.kind(key)?, key))));
             keys.retain(|(kind, _)| !matches!(kind, KeyKind::Lock { .. } | KeyKind::Journal { .. }));
             // A pass runs from the greatest dot down, but joining is fastest in ascending order.
             keys.sort();
+            // A step omits overwritten entries, whose replacements may be in a journal that was
+            // begun after the sealing.
+            let is_from_step = |kind: &KeyKind<'_>| matches!(kind, KeyKind::Delta | KeyKind::Step { .. });
+            is_whole = !(self.keys.is_directory() && keys.iter().any(|(kind, _)| is_from_step(kind)));
             for keys in keys.chunks(BATCH_MAX) {
                 let values = join_all(keys.iter().map(|(_, key)| self.values.get(key))).await?;
                 for ((kind, key), value) in keys.iter().zip(values) {
@@ -194,6 +209,7 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
                 }
             }
         }
+        read.forgive_copied_parts();
         Ok(read)
     }
 }

@@ -47,6 +47,13 @@ pub(super) fn decode(path: &str, file: &[u8]) -> Option<(BundlePart, Hash)> {
     (Sha256::digest(chunk)[..] == *hash).then_some((part, *hash))
 }
 
+/// Returns the hashes that may identify the part in a corrupt file: that in its header, and that of
+/// its contents.
+pub(super) fn possible_hashes(file: &[u8]) -> Vec<Hash> {
+    let fields = file.get(MAGIC.len()..).and_then(<[u8]>::split_first_chunk);
+    fields.map(|(written, chunk)| vec![*written, Sha256::digest(chunk).into()]).unwrap_or_default()
+}
+
 fn temporary_stem(name: &str) -> Option<&str> {
     name.strip_suffix(TEMPORARY).filter(|stem| key_of_stem(stem).is_some())
 }
@@ -55,15 +62,31 @@ fn has_parts(names: &[String]) -> bool {
     names.iter().any(|name| part_key(name).is_some() || temporary_stem(name).is_some())
 }
 
-/// Returns whether a replica has created a subdirectory, and not a user by copying one.
-fn is_original(subdirectory: &str, lock: Option<&[u8]>) -> bool {
-    // A replica added `~` and a number to the name when it adopted the subdirectory.
-    let replica_of = |name: &str| name.split(['~', '/', '\n']).next().unwrap_or_default().to_owned();
+/// Returns the process id and the directory's first name in an older binary's lock file. A newer
+/// binary keeps them in the last line.
+fn parse_lock(lock: &[u8]) -> (&str, Option<&str>) {
+    let line = std::str::from_utf8(lock).ok().and_then(|text| text.lines().last()).unwrap_or_default();
+    line.split_once(' ').map_or((line, None), |(pid, name)| (pid, Some(name)))
+}
+
+/// A replica added `~` and a number to the name when it adopted a subdirectory.
+fn replica_of(subdirectory: &str) -> &str {
+    subdirectory.split(['~', '/']).next().unwrap_or_default()
+}
+
+fn is_named_like_replica(subdirectory: &str) -> bool {
     let replica = replica_of(subdirectory);
-    let first_name = lock.and_then(|lock| Some(replica_of(std::str::from_utf8(lock).ok()?.split_once(' ')?.1)));
-    // Early releases recorded no name. A replica's ends in a number, and that of a copy rarely does.
-    let is_numbered = || replica.contains('-') && replica.ends_with(|last: char| last.is_ascii_digit());
-    is_name(&replica, NAME_MAX) && first_name.map_or_else(is_numbered, |first| first == replica)
+    is_name(replica, NAME_MAX) && replica.contains('-') && replica.ends_with(|last: char| last.is_ascii_digit())
+}
+
+/// Returns whether a subdirectory belongs to the `dayfly up` that last locked its parent, as opposed
+/// to being a user's copy, or in use by a node.
+fn is_original(subdirectory: &str, lock: Option<&[u8]>, parent_lock: Option<&[u8]>) -> bool {
+    let Some((parent_pid, _)) = parent_lock.map(parse_lock) else { return false };
+    let is_own = |(pid, name): (&str, Option<&str>)| {
+        pid == parent_pid && name.is_none_or(|name| replica_of(name) == replica_of(subdirectory))
+    };
+    is_named_like_replica(subdirectory) && lock.map(parse_lock).map_or(parent_pid.parse::<u32>().is_ok(), is_own)
 }
 
 impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
@@ -98,13 +121,16 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         if is_new && names.iter().any(|name| cluster_of_file(name).is_some()) {
             return Err(format!("its subdirectory {subdirectory} holds a database: use that, or another directory"));
         }
-        if !has_parts(&names) {
+        if !has_parts(&names) && names != [LOCK] {
             return Ok(false);
         }
-        if !is_original(subdirectory, self.values.get(&format!("{subdirectory}{LOCK}")).await?.as_deref()) {
+        let (lock, parent_lock) =
+            (self.values.get(&format!("{subdirectory}{LOCK}")).await?, self.values.get(LOCK).await?);
+        if !is_original(subdirectory, lock.as_deref(), parent_lock.as_deref()) {
             self.catalog().copies.push(subdirectory.to_owned());
         }
-        self.finish_save(subdirectory, &names).await.map(|()| true)
+        self.finish_save(subdirectory, &names).await?;
+        Ok(has_parts(&names))
     }
 
     /// Renames the temporary files of a save that was committed, and deletes any others.
@@ -114,7 +140,7 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
             let path = |extension| format!("{directory}{stem}{extension}");
             match is_committed {
                 true => self.values.rename(&path(TEMPORARY), &path(PART)).await?,
-                false => self.values.delete(&path(TEMPORARY)).await?,
+                false => self.delete_all(&[path(TEMPORARY)]).await?,
             }
         }
         Ok(())
@@ -128,7 +154,7 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         let is_adopting = self.is_adopting(&names);
         for subdirectory in Vec::from_iter(names.extract_if(.., |name| is_adopting && name.ends_with('/'))) {
             let within = self.names_in(&subdirectory).await?;
-            if has_parts(&within) || (within == [LOCK] && is_original(&subdirectory, None)) {
+            if has_parts(&within) || within == [LOCK] {
                 names.extend(within.iter().map(|name| format!("{subdirectory}{name}")));
             }
         }
@@ -138,7 +164,7 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     /// Ignores an unreadable subdirectory such as `lost+found`, unless it is named like a replica.
     async fn names_in(&self, subdirectory: &str) -> Result<Vec<String>, String> {
         let names = self.values.keys_in(subdirectory).await;
-        if is_original(subdirectory, None) { names } else { Ok(names.unwrap_or_default()) }
+        if is_named_like_replica(subdirectory) { names } else { Ok(names.unwrap_or_default()) }
     }
 
     fn is_adopting(&self, names: &[String]) -> bool {

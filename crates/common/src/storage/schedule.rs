@@ -61,7 +61,9 @@ impl Catalog {
         let holds_state = |kind: KeyKind<'_>| kind.is_delta() || kind.is_checkpoint();
         if is_audit && !deleted.is_empty() && !self.unread(listed).any(|(_, kind)| holds_state(kind)) {
             // Nothing has replaced them, so a user has deleted them, for example to free the disk.
-            self.known.retain(|_, value| value.planned.is_empty());
+            // An unfinished pass may lack steps too.
+            let plans = self.known.extract_if(.., |_, value| !value.planned.is_empty());
+            self.preserved.extend(plans.map(|(key, _)| key));
             self.replaces_all = true;
         } else if deleted.iter().any(|key| self.keys.kind(key).is_some_and(KeyKind::is_checkpoint)) {
             // Another instance has rewritten the state.
@@ -129,7 +131,7 @@ impl Catalog {
     fn is_pass_due(&self) -> bool {
         let waste = self.known_bytes() - self.known_base_bytes();
         let is_worthwhile = waste >= WASTE_MIN || self.known.len() >= WRITES_MAX;
-        self.replaces_all || self.has_part_files() || (is_worthwhile && waste > self.base_bytes / 2)
+        self.replaces_all || self.has_condemned_values() || (is_worthwhile && waste > self.base_bytes / 2)
     }
 
     /// Returns whether the deltas of siblings may make a pass due. Otherwise each running instance

@@ -141,17 +141,60 @@ fn failed_append_moves_to_a_new_journal_and_deleted_files_are_written_again() {
 }
 
 #[test]
-fn subdirectories_of_replicas_are_replaced_and_a_copy_is_kept() {
+fn subdirectories_of_replicas_are_replaced_and_others_are_kept() {
     let store = directory(1, false);
     add_old_cluster(&store);
     add(&store, "local-9/lock", "7 local-1\n");
     add(&store, "films/new.part", "");
+    add(&store, "local-8/lock", "8 local-8\n");
+    let of_node = add_part(&store, "local-8/", 105, "part");
     let copied = add_part(&store, "local-9/", 104, "part");
     compact(&store);
     let others = Vec::from_iter(names(&store).into_iter().filter(|name| !name.starts_with("dayfly+c+state+")));
-    assert_eq!(others, ["films/new.part", &copied, "local-9/lock", "lock"]);
-    store.values.borrow_mut().remove(&copied);
-    assert_eq!(state_of(&store), dots_of(100..=104));
+    assert_eq!(others, ["films/new.part", &of_node, "local-8/lock", &copied, "local-9/lock", "lock"]);
+    store.values.borrow_mut().retain(|path, _| !path.contains('/'));
+    assert_eq!(state_of(&store), dots_of(100..=105));
+}
+
+#[test]
+fn corrupt_part_with_an_intact_copy_does_not_count() {
+    for at in [0, 20, 50] {
+        let store = directory(1, false);
+        add_old_cluster(&store);
+        let path = add_part(&store, "local-1/", 101, "part");
+        store.values.borrow_mut().get_mut(&path).unwrap()[at] ^= 1;
+        compact(&store);
+        assert_eq!((state_of(&store), names(&store).contains(&path)), (dots_of(100..=103), false));
+    }
+}
+
+#[test]
+fn step_of_a_sibling_is_read_together_with_its_open_journal() {
+    let store = directory(1, false);
+    let (reader, (writer, mut replica)) = (store.open("reader"), block_on(start(&store, "writer", 1)).unwrap());
+    replica.dots = dots_of(1..=2);
+    writer.replace_all();
+    assert!(block_on(step(&writer, &mut replica, 0)).unwrap());
+    let overwrite = Dots::from([((1, 1), false), ((1, 2), true)]);
+    join(&mut replica.dots, &overwrite);
+    block_on(writer.store_delta(delta(&overwrite), true)).unwrap();
+    let loaded = block_on(reader.load_new()).unwrap();
+    assert!(loaded.chunks().any(|chunk| decode(chunk).contains_key(&(1, 2))));
+}
+
+#[test]
+fn key_rotation_also_replaces_the_steps_of_an_interrupted_pass() {
+    let store = directory(1, false);
+    let (killed, mut replica) = block_on(start(&store, "killed", 1)).unwrap();
+    replica.dots = dots_of(1..=3);
+    block_on(killed.store_delta(delta(&replica.dots), true)).unwrap();
+    killed.replace_all();
+    assert!(block_on(step(&killed, &mut replica, 0)).unwrap());
+    let (next, mut replica) = block_on(start(&store, "next", 1)).unwrap();
+    next.replace_all();
+    while block_on(step(&next, &mut replica, 0)).unwrap() {}
+    assert!(names(&store).iter().all(|name| !name.contains("killed")), "{:?}", names(&store));
+    assert_eq!(state_of(&store), dots_of(1..=3));
 }
 
 #[test]

@@ -75,6 +75,10 @@ impl DataDirectory {
         let stored = write_durably(&partial, value).and_then(|()| fs::rename(&partial, self.path().join(key)));
         // Free the space, since the disk may be full.
         stored.inspect_err(|_| drop(fs::remove_file(&partial)))?;
+        self.flush_names()
+    }
+
+    fn flush_names(&self) -> io::Result<()> {
         // Windows cannot flush a directory, and NTFS journals its names in order.
         if cfg!(windows) { Ok(()) } else { File::open(self.path())?.sync_all() }
     }
@@ -136,7 +140,13 @@ impl KeyValueBackend for DataDirectory {
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<(), String> {
-        unless_missing(fs::rename(self.path().join(from), self.path().join(to))).map_err(|error| self.unwritable(error))
+        let to = self.path().join(to);
+        let rename = || {
+            fs::rename(self.path().join(from), &to)?;
+            File::options().append(true).open(&to)?.sync_data()?;
+            self.flush_names()
+        };
+        unless_missing(rename()).map_err(|error| self.unwritable(error))
     }
 }
 

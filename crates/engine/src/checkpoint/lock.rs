@@ -2,7 +2,7 @@
 //! messages.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -11,8 +11,11 @@ use tracing::warn;
 use super::permissions::{self, private_file};
 use super::{CheckpointError, failed};
 
-/// Name of the lock file, which starts with the PID of its holder.
+/// Name of the lock file. It contains `FORMAT`, and the PID of its holder.
 const LOCK: &str = "lock";
+/// Binaries before 0.4 wrote only a PID and a name. They reject a directory with this mark, whose
+/// data they would not see.
+const FORMAT: &str = "format-2 ";
 /// The start of the name of a socket on which a holder from the npm package listens. Its mode, its
 /// PID and a random number follow.
 const SOCKET_PREFIX: &str = ".dayfly-";
@@ -26,12 +29,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 pub(super) struct DirectoryLock {
     path: PathBuf,
     file: File,
+    /// What an older binary wrote. It shows which subdirectories were its own.
+    older: String,
 }
 
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
+        self.describe("");
         // Closing is not enough: a child process that is just starting shares the open file.
-        let _ = self.file.set_len(0);
         let _ = self.file.unlock();
     }
 }
@@ -66,7 +71,8 @@ impl DirectoryLock {
     fn try_take(path: &Path) -> Result<Result<Self, String>, CheckpointError> {
         let lock_path = path.join(LOCK);
         // Windows denies reading a locked file. Any other error is reported when it is opened.
-        if fs::read(&lock_path).is_ok_and(|bytes| !bytes.is_empty() && recorded_pid(&bytes).is_none()) {
+        let contents = String::from_utf8_lossy(&fs::read(&lock_path).unwrap_or_default()).into_owned();
+        if !contents.is_empty() && !contents.starts_with(FORMAT) && recorded_pid(contents.as_bytes()).is_none() {
             let lock_path = lock_path.display();
             return Err(CheckpointError(format!("{lock_path} is not a Dayfly lock file: use a different directory")));
         }
@@ -76,10 +82,17 @@ impl DirectoryLock {
             Err(TryLockError::WouldBlock) => return Ok(Err(holder(&lock_path))),
             Err(TryLockError::Error(error)) => return Err(failed(&lock_path, "cannot be locked", &error)),
         }
-        // Ignore write errors: the lock works even on a full disk.
-        let _ = file.set_len(0).and_then(|()| writeln!(&file, "{}", std::process::id()));
-        let lock = Self { path: path.to_owned(), file };
+        let older = contents.lines().last().filter(|line| !line.starts_with(FORMAT)).unwrap_or_default().to_owned();
+        let lock = Self { path: path.to_owned(), file, older };
+        lock.describe(&std::process::id().to_string());
         Ok(npm_holder(path).map_or(Ok(lock), |pid| Err(format!("process {pid}"))))
+    }
+
+    /// Ignores write errors, since the lock works even on a full disk.
+    fn describe(&self, pid: &str) {
+        let (mut file, contents) = (&self.file, format!("{FORMAT}{pid}\n{}", self.older));
+        let written = file.rewind().and_then(|()| file.write_all(contents.as_bytes()));
+        let _ = written.and_then(|()| file.set_len(contents.len() as u64));
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -88,7 +101,7 @@ impl DirectoryLock {
 }
 
 fn recorded_pid(lock: &[u8]) -> Option<u32> {
-    std::str::from_utf8(lock).ok()?.split([' ', '\n']).next()?.parse().ok()
+    std::str::from_utf8(lock).ok()?.trim_start_matches(FORMAT).split([' ', '\n']).next()?.parse().ok()
 }
 
 /// Returns the PID of a process that holds the directory through the npm package.

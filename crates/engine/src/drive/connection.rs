@@ -72,7 +72,7 @@ impl ConnectionManager {
         mut rng: Rng,
         counters: Counters,
     ) -> Self {
-        link.iter().for_each(|link| counters.attached(link.backlog(), false));
+        link.iter().for_each(|link| counters.lock().note_connected(link.backlog(), false));
         Self {
             bucket: broker.bucket().map(|bucket| Box::new(BucketConnection::new(bucket, rng.next_u64()))),
             broker,
@@ -184,7 +184,7 @@ impl ConnectionManager {
     }
 
     pub(super) fn note_bucket_linked(&mut self, driver: &mut Driver<Native>) {
-        self.counters.attached(0, self.last_error.take().is_some());
+        self.counters.lock().note_connected(0, self.last_error.take().is_some());
         driver.linked(0, self.clock.now());
     }
 
@@ -219,7 +219,7 @@ impl ConnectionManager {
         }
         match link {
             Ok(link) => {
-                self.counters.attached(link.backlog(), std::mem::take(&mut self.broke));
+                self.counters.lock().note_connected(link.backlog(), std::mem::take(&mut self.broke));
                 // A replica waking from a freeze processes its inbox backlog before serving
                 // requests. One that merely reconnected has been serving all along, so report no
                 // backlog for it, unless its reads must not be stale.

@@ -115,7 +115,7 @@ impl LogReplayer {
                 self.log_read.dropped = self.log_read.dropped.max(reader.dropped());
                 self.log_read.bytes +=
                     bodies.iter().map(|body| (body.len() + MESSAGE_OVERHEAD_BYTES) as u64).sum::<u64>();
-                self.counters.replayed(&bodies);
+                bodies.iter().for_each(|body| self.counters.lock().replayed.add(body));
                 component.driver.log_at(bodies, false, reader.cursor());
                 self.reading = Some(Box::pin(read(reader)));
             }

@@ -67,8 +67,9 @@ struct StorageSession {
     cleanup: Option<CleanupTask>,
     /// Channels of the responses that are waiting for the next save.
     waiting: Vec<SaveWaiter>,
-    /// The forced saves that wait for the directory's compaction, so that a key rotation has a
-    /// known end.
+    /// The forced saves of a directory that have not begun.
+    forced_next: Vec<SaveWaiter>,
+    /// Those that have. They also wait for the compaction, so that a key rotation has a known end.
     forced: Vec<SaveWaiter>,
 }
 
@@ -80,6 +81,15 @@ enum Store {
 impl StorageSession {
     fn directory(&mut self) -> Option<&mut DirectorySession> {
         if let Some(Store::Directory(directory)) = &mut self.store { Some(directory) } else { None }
+    }
+
+    /// Returns the responses that wait for the save that is beginning.
+    fn take_waiting(&mut self) -> Vec<SaveWaiter> {
+        if !self.forced_next.is_empty() {
+            self.forced.append(&mut self.forced_next);
+            self.schedule_cleanup(true);
+        }
+        std::mem::take(&mut self.waiting)
     }
 
     /// Schedules a cleanup after the next successful save.
@@ -175,8 +185,7 @@ impl Checkpointer {
             return saved;
         }
         let (forced, outcome) = oneshot::channel();
-        session.forced.push(forced);
-        session.schedule_cleanup(true);
+        session.forced_next.push(forced);
         outcome
     }
 
@@ -223,7 +232,7 @@ impl Checkpointer {
             }
             Some(Store::Directory(directory)) => (0, directory.save(&mut component.instance)?),
         };
-        let waiting = std::mem::take(&mut self.session.get(component.epoch).waiting);
+        let waiting = self.session.get(component.epoch).take_waiting();
         let notify_waiters = |outcome: Result<(), CheckpointError>| {
             waiting.into_iter().for_each(|waiting| drop(waiting.send(outcome.clone())));
             outcome
@@ -340,9 +349,6 @@ impl Checkpointer {
     /// Starts a cleanup if one is due and the last save succeeded. The replica must have finished
     /// bootstrapping, because a cleanup may join stored parts into its state.
     pub(super) fn clean_up_if_due(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
-        if !self.session.get(component.epoch).forced.is_empty() {
-            self.save_if_awaited(component)?;
-        }
         let is_saved = self.saving.is_none() && !matches!(self.outcome, Some(Err(_)));
         let session = self.session.get(component.epoch);
         if !is_saved || session.cleanup.is_some() || !component.driver.is_complete() {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dayfly_common::http::HostError;
 use dayfly_engine::contract::{Request, Response};
 use dayfly_engine::{Replica, Watched, error_response};
-use dayfly_server::metrics::{self, Exposition, ObservedReplica, ResponseCounts};
+use dayfly_server::metrics::{self, Exposition, ResponseCounts};
 use dayfly_server::{HttpServerError, Readiness, ReplicaBackend, Woken, lifecycle};
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -253,8 +253,7 @@ impl ReplicaBackend for LayerBackend {
         let mut page = Exposition::default();
         if let Some(replica) = self.replicas().pop() {
             let status = metrics::status_within(&replica, STATUS_MAX).await;
-            let (name, report, traffic) = (replica.name().to_owned(), replica.report(), replica.traffic());
-            metrics::write_replicas(&mut page, &[ObservedReplica { name, report, traffic, status }]);
+            metrics::write_replicas(&mut page, &[metrics::observe(&replica, status)]);
         }
         metrics::write_process(&mut page, &self.0.responses);
         page.into_text()

@@ -10,7 +10,7 @@ use dayfly_common::http::wait::is_read;
 use dayfly_engine::contract::{Request, Response};
 use dayfly_engine::{InvokeError, Phase, Replica, Watched};
 use dayfly_server::lifecycle;
-use dayfly_server::metrics::{self, Exposition, ObservedReplica, ResponseCounts, StatusMetrics, Type};
+use dayfly_server::metrics::{self, Exposition, ResponseCounts, StatusMetrics, Type};
 use dayfly_server::{HttpServerError, Readiness, ReplicaBackend, Woken};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -118,13 +118,7 @@ impl ReplicaBackend for NodeBackend {
 
     async fn metrics(&self) -> String {
         let replica = self.replica();
-        let status = self.status().await;
-        let observed = ObservedReplica {
-            name: replica.name().to_owned(),
-            report: replica.report(),
-            traffic: replica.traffic(),
-            status,
-        };
+        let observed = metrics::observe(&replica, self.status().await);
         let mut page = Exposition::default();
         metrics::write_replicas(&mut page, &[observed]);
         page.family("dayfly_members", Type::Gauge, "Cluster members known to this replica, by state.");

@@ -16,6 +16,7 @@ test("by default, only the binding has access", async (t) => {
   for (const init of [{}, WRITE]) {
     for (const [path, cause] of [
       [COUNTER, /DAYFLY_TOKEN_KEYS/],
+      ["/metrics", /DAYFLY_TOKEN_KEYS/],
       ["/dayfly-log/main/head", /DAYFLY_S3_SECRET/],
     ]) {
       const response = await fetch(edge.url + path, init);
@@ -37,6 +38,10 @@ test("tokens apply at an isolate replica too, and outrank anonymous access", asy
   assert.equal((await edge.run("counts")).fetch, 0);
   assert.deepEqual([await status({}), await status(WRITE), await status({ ...WRITE, headers })], [401, 401, 403]);
   assert.equal(await status({ headers: { ...headers, origin: "https://other.example" } }), 403);
+  const metrics = (may) =>
+    fetch(`${edge.url}/metrics`, { headers: { authorization: `Bearer ${makeToken("--may", may)}` } });
+  assert.equal((await metrics("read")).status, 403);
+  assert.match(await (await metrics("admin")).text(), /^dayfly_keys{.*} 1$/m);
 });
 
 test("requests without a token do not reach the home", async (t) => {

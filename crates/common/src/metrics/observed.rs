@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use dayfly_common::warnings::{MemoryUsage, SkewedPeer};
-use dayfly_engine::{Latency, Report, Traffic, Volume};
 use serde::Deserialize;
 
 use super::exposition::{Exposition, Label, Type};
+use super::traffic::{Latency, Traffic, Volume};
+use crate::warnings::{MemoryUsage, SkewedPeer};
 
 /// Above this number of replicas in a process, their metrics are aggregated to bound the number of
 /// series.
-pub const SERIES_REPLICAS_MAX: usize = 64;
+const SERIES_REPLICAS_MAX: usize = 64;
 
 /// The fields of `GET /v1/status` that the host uses. Frozen replicas are not queried.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -81,13 +81,29 @@ pub struct RepairMetrics {
     answered: u64,
 }
 
+/// What the host knows about a replica.
+#[derive(Clone, Copy, Debug, Default)]
+#[allow(missing_docs, reason = "`FAMILIES` describes each")]
+pub struct HostMetrics {
+    pub is_complete: bool,
+    pub is_connected: bool,
+    pub is_blocked: bool,
+    pub is_unstored: bool,
+    pub confirm_wait_s: u64,
+    pub unsettled_frames: usize,
+    pub freeze_gaps: u64,
+    pub freeze_gap_ms_max: u64,
+    pub store_errors: u64,
+    pub wakes: u64,
+}
+
 /// A snapshot of one replica, as input for its metrics.
 #[derive(Clone, Debug)]
 pub struct ObservedReplica {
     /// The replica's name.
     pub name: String,
     /// The replica's lifecycle status, as tracked by the host.
-    pub report: Report,
+    pub host: HostMetrics,
     /// The replica's broker traffic counters.
     pub traffic: Traffic,
     /// The component's status, or `None` if the replica is frozen or did not respond in time.
@@ -117,14 +133,14 @@ macro_rules! families {
 }
 
 const FAMILIES: &[Family] = families! {
-    "dayfly_complete" Sum, seen => f64::from(seen.report.complete);
+    "dayfly_complete" Sum, seen => f64::from(seen.host.is_complete);
         "Whether the replica holds the whole database (1) or is still bootstrapping (0).";
-    "dayfly_connected" Sum, seen => f64::from(seen.report.connected);
+    "dayfly_connected" Sum, seen => f64::from(seen.host.is_connected);
         "Whether the replica is connected to its broker (1) or not (0). A frozen replica is not connected.";
-    "dayfly_blocked" Sum, seen => f64::from(seen.report.blocked.is_some());
+    "dayfly_blocked" Sum, seen => f64::from(seen.host.is_blocked);
         "Whether the broker is blocking the replica's messages (1), because it is low on memory or disk, a queue \
          rejects them, or it has confirmed none for 10 s.";
-    "dayfly_confirm_wait_seconds" Greatest, seen => seen.report.confirm_wait_s as f64;
+    "dayfly_confirm_wait_seconds" Greatest, seen => seen.host.confirm_wait_s as f64;
         "How long published frames have waited without the broker confirming any.";
     "dayfly_entries" Greatest, seen => seen.status.as_ref()?.entries as f64;
         "Live entries in the store.";
@@ -176,7 +192,7 @@ const FAMILIES: &[Family] = families! {
         "Leases (exclusive claims) on bounded counters that resulted in a decrement.";
     "dayfly_leases_refused_total" Sum, seen => seen.status.as_ref()?.leases.refused as f64;
         "Decrements rejected because the counter was too low or no counter lease was available.";
-    "dayfly_unsettled_frames" Sum, seen => seen.report.unsettled as f64;
+    "dayfly_unsettled_frames" Sum, seen => seen.host.unsettled_frames as f64;
         "Frames that the broker has neither confirmed nor rejected yet.";
     "dayfly_unsettled_writes" Sum, seen => seen.status.as_ref()?.unsettled as f64;
         "Writes that the broker has not confirmed yet.";
@@ -200,17 +216,17 @@ const FAMILIES: &[Family] = families! {
         "Received messages that may be redeliveries of earlier ones.";
     "dayfly_reconnections_total" Sum, seen => seen.traffic.reconnections as f64;
         "Reconnections to the broker after a lost connection.";
-    "dayfly_freeze_gaps_total" Sum, seen => seen.report.freeze_gaps as f64;
+    "dayfly_freeze_gaps_total" Sum, seen => seen.host.freeze_gaps as f64;
         "Process pauses detected while the replica was awake.";
-    "dayfly_freeze_gap_longest_seconds" Greatest, seen => seen.report.freeze_gap_ms_max as f64 / 1_000.0;
+    "dayfly_freeze_gap_longest_seconds" Greatest, seen => seen.host.freeze_gap_ms_max as f64 / 1_000.0;
         "The longest process pause detected while the replica was awake.";
-    "dayfly_vault_errors_total" Sum, seen => seen.report.vault_errors as f64;
+    "dayfly_vault_errors_total" Sum, seen => seen.host.store_errors as f64;
         "Failed reads and writes of stored state, including corrupt checkpoint parts.";
-    "dayfly_unstored" Sum, seen => f64::from(matches!(seen.report.stored, Some(Err(_))));
+    "dayfly_unstored" Sum, seen => f64::from(seen.host.is_unstored);
         "Whether the last attempt to save the replica's state failed (1) or not (0). Always 0 without --data.";
     "dayfly_clocks_off" Greatest, seen => seen.status.as_ref()?.clocks_off.len() as f64;
         "Other replicas whose observed clock skew from this replica exceeds the tolerance.";
-    "dayfly_wakes_total" Sum, seen => seen.report.wakes as f64;
+    "dayfly_wakes_total" Sum, seen => seen.host.wakes as f64;
         "Awake periods (announced intervals of activity) that the replica has begun.";
 };
 
