@@ -1,11 +1,11 @@
 // The tests of data directories, for an emulated system or the real one.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, readdirSync } from "node:fs";
+import { mkdtempSync } from "node:fs";
 import { test } from "node:test";
 import { Dayfly } from "../../clients/js/src/index.js";
 import { LONG_TIMEOUTS } from "../../clients/js/test/partition.js";
-import { eventually, freePort } from "../../clients/js/test/servers.js";
+import { freePort } from "../../clients/js/test/servers.js";
 import { launch, ROOT, SCRATCH } from "./launch.js";
 
 const STARTS = 3;

@@ -2,7 +2,7 @@
 //! all replicas converge, and that no replica drops a frame as broken or of an unknown version.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
