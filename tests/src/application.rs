@@ -202,8 +202,13 @@ impl SpinApplication {
         with_retries(|| self.get(path))
     }
 
-    /// Sends a POST request with a JSON body to the application.
+    /// Like [`Self::post_once`], but waits for an instance that applies the request.
     pub fn post(&self, path: &str, body: &Value) -> Result<TestResponse> {
+        with_retries(|| self.post_once(path, body))
+    }
+
+    /// Sends a POST request with a JSON body to the application.
+    pub fn post_once(&self, path: &str, body: &Value) -> Result<TestResponse> {
         let headers = [("content-type".to_owned(), b"application/json".to_vec())];
         self.client()?.send("POST", path, &headers, body.to_string().as_bytes())
     }
@@ -351,7 +356,7 @@ fn spin_up_command() -> Result<(Command, u16)> {
 
 /// Repeats a request that was not applied, as the clients do. A new instance may still be loading
 /// the data or be unable to load a failing store, and the broker may lag.
-pub fn with_retries(send: impl Fn() -> Result<TestResponse>) -> Result<TestResponse> {
+fn with_retries(send: impl Fn() -> Result<TestResponse>) -> Result<TestResponse> {
     let mut last = None;
     await_that("an instance applies the request", || {
         let response = last.insert(send()?);

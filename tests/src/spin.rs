@@ -77,8 +77,11 @@ struct SpinLauncher {
 
 impl EnvironmentLauncher for SpinLauncher {
     fn start(&mut self, settings: &[HostSettingPair]) -> Result<Box<dyn ServerlessEnvironment>> {
+        // Spin may drop all of an application's instances between two steps. Only the broker log
+        // brings the next instance the writes that it has missed, so the log stays on.
+        let settings = settings.iter().filter(|(name, _)| *name != "broker-log");
         let variables: Vec<(String, &str)> =
-            settings.iter().map(|(name, value)| (name.replace('-', "_"), value.as_str())).collect();
+            settings.map(|(name, value)| (name.replace('-', "_"), value.as_str())).collect();
         let variables: Vec<(&str, &str)> = variables.iter().map(|(name, value)| (name.as_str(), *value)).collect();
         let state = SpinStateDirectory::new()?;
         let application = SpinApplication::start(self.platform, &self.cluster, &state, &variables)?;

@@ -90,10 +90,12 @@ test("watches", async (t) => {
     const db = client(seen.url);
     const watches = times(2, () => db.gcounter("buffered").watch());
     await nextOfAll(watches);
-    for (const count of [1, 2, 3]) {
-      const [values] = await Promise.all([nextOfAll(watches), writer.gcounter("buffered").increment()]);
+    const receiveIncrement = async () => {
+      const [values, count] = await Promise.all([nextOfAll(watches), writer.gcounter("buffered").increment()]);
       assert.deepEqual(values, [count, count]);
-    }
+    };
+    while (seen.streams === 0) await receiveIncrement();
+    for (let round = 0; round < 3; round++) await receiveIncrement();
     assert.equal(seen.streams, 1);
     await end(watches);
   });

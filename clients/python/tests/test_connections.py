@@ -162,8 +162,9 @@ def test_queued_calls_follow_a_failover(server, connect):
         other.gate.set()
         caller = connect([server.url, other.url], timeout=2)
         assert [write.result() for write in start_held_writes(caller, 250)] == [7] * 250
-    # A call that gets its connection just before the failover is still sent to the first URL.
-    assert len(server.requests) <= 2 * REQUESTS_MAX
+    # A call that gets its connection just before the failover is still sent to the first URL, and
+    # so is one that times out at the second.
+    assert len(server.requests) < 250
 
 
 def test_a_retry_after_a_reset_takes_a_new_connection(server, connect):

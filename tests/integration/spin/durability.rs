@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::TestResponse;
 use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory, with_retries};
+use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory};
 use dayfly_tests::counter::while_incrementing;
 use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use serde_json::{Value, json};
@@ -138,7 +138,7 @@ fn while_the_store_fails_no_read_reveals_an_unstored_write() -> Result<()> {
         &[("idle_ms", "60000")],
         &["--idle-ms", "120000"],
     )?;
-    let increment = || with_retries(|| application.post(SHOWN, &json!({"increment": 1})));
+    let increment = || application.post(SHOWN, &json!({"increment": 1}));
     let read = || application.read(SHOWN);
     increment()?.value()?;
     let (directory, moved) = (deployment.state.state(), deployment.state.state().with_extension("moved"));
@@ -160,7 +160,7 @@ fn idle_instance_shuts_down_while_a_peer_keeps_writing() -> Result<()> {
     on_each_platform(|deployment| {
         let (node, application) = (deployment.node()?, deployment.start("10000")?);
         while_incrementing(&node, || {
-            with_retries(|| application.post(SHOWN, &json!({"increment": 1})))?.value()?;
+            application.post(SHOWN, &json!({"increment": 1}))?.value()?;
             // An instance that the platform has to drop stays awake or dormant in the list.
             await_that("the instance has left", || has_member(&node.client()?.get("/v1/members")?, "spin", "gone"))
         })

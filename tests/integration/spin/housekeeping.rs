@@ -4,7 +4,7 @@ use std::{fs, thread};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{SpinApplication, SpinRuntime, with_retries};
+use dayfly_tests::application::{SpinApplication, SpinRuntime};
 use serde_json::json;
 
 use super::durability::SpinDeployment;
@@ -84,7 +84,7 @@ fn concurrent_writes_to_a_large_store_cost_about_their_own_size() -> Result<()> 
 
     let path = |writer, number| format!("/v1/data/lwwregister/{}", (writer * WRITES_EACH + number) * 997 % KEYS);
     let write = |writer| {
-        let set = |it| with_retries(|| application.post(&path(writer, it), &json!({"set": it})));
+        let set = |it| application.post(&path(writer, it), &json!({"set": it}));
         (0..WRITES_EACH).try_for_each(|it| set(it)?.value().map(drop))
     };
     thread::scope(|scope| {

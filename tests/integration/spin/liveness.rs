@@ -12,7 +12,7 @@ use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory
 use dayfly_tests::node::fresh_cluster;
 use serde_json::json;
 
-use super::{add, start};
+use super::{add, add_once, start};
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
@@ -50,7 +50,7 @@ fn unresponsive_store_fails_requests_and_the_health_check() -> Result<()> {
     applications.iter().try_for_each(|application| application.stall_store(true))?;
     thread::scope(|scope| {
         // The first application is stuck in a write, and the second while it starts.
-        let writes = applications.map(|application| scope.spawn(move || add(application, "during")));
+        let writes = applications.map(|application| scope.spawn(move || add_once(application, "during")));
         for application in applications {
             ensure!(application.get("/healthz")?.status == 503);
             ensure!(application.get("/.well-known/spin/health")?.status == 200);
@@ -129,16 +129,7 @@ fn first_write_is_confirmed_although_the_connection_died_during_the_load() -> Re
         thread::sleep(Duration::from_secs(1));
         proxy.silence();
         application.stall_store(false)?;
-        let mut response = write.join().expect("writing does not panic")?;
-        // The bootstrap needs a new connection, and until then nothing is applied.
-        await_that("the write is served", || {
-            let is_early = response.code().is_ok_and(|code| code == "not_yet");
-            if is_early {
-                response = add(&application, "x")?;
-            }
-            Ok(!is_early)
-        })?;
-        response.value().map(drop)
+        write.join().expect("writing does not panic")?.value().map(drop)
     })
 }
 

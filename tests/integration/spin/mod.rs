@@ -24,7 +24,7 @@ use dayfly_conformance::http::TestResponse;
 use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
 use dayfly_test_support::throttle::OutageProxy;
-use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory, broker_address, with_retries};
+use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory, broker_address};
 use dayfly_tests::control::queues;
 use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
 use serde_json::{Value, json};
@@ -56,6 +56,11 @@ fn replica(response: &TestResponse) -> Result<String> {
 
 fn add(application: &SpinApplication, element: &str) -> Result<TestResponse> {
     application.post("/v1/data/orset/k", &json!({"add": [element]}))
+}
+
+/// Like [`add`], but returns the first response even if nothing was applied.
+fn add_once(application: &SpinApplication, element: &str) -> Result<TestResponse> {
+    application.post_once("/v1/data/orset/k", &json!({"add": [element]}))
 }
 
 /// Returns the names of the cluster's inbox queues.
@@ -245,7 +250,7 @@ fn concurrent_writes_across_instances_are_not_lost() -> Result<()> {
     let replicas: BTreeSet<String> = thread::scope(|scope| -> Result<_> {
         let increment = || -> Result<Vec<String>> {
             let responses = (0..REQUESTS).map(|_| {
-                let response = with_retries(|| application.post("/v1/data/gcounter/n", &json!({"increment": 1})))?;
+                let response = application.post("/v1/data/gcounter/n", &json!({"increment": 1}))?;
                 // On a busy machine, the broker's confirm can time out. The write is stored by
                 // then, so it must count too.
                 if response.status == 503 && response.code()? == "unconfirmed" {

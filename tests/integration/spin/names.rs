@@ -12,7 +12,7 @@ use dayfly_test_support::throttle::OutageProxy;
 use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory, broker_address};
 use dayfly_tests::node::{broker_url, fresh_cluster};
 
-use super::add;
+use super::{add, add_once};
 
 const NAME: &str = "mq.dayfly.test";
 const LOOPBACK_NETWORK: &str = "127.0.0.0/8:*";
@@ -24,7 +24,7 @@ fn named_broker_is_reached_at_broker_address() -> Result<()> {
     let localhost = named_url(&address.replace("127.0.0.1", "localhost"))?;
     SpinRuntime::on_each(|runtime| {
         for (url, allowed) in [(&named_url(NAME)?, &*address), (&localhost, &address), (&localhost, LOOPBACK_NETWORK)] {
-            let response = write_once(runtime, &[("broker", url), ("broker_address", allowed)])?;
+            let response = first_write(runtime, &[("broker", url), ("broker_address", allowed)], add)?;
             ensure!(response.status == 200, "{url} at {allowed}: {}", text(&response));
         }
         Ok(())
@@ -40,10 +40,9 @@ fn certificate_is_verified_against_the_name_in_the_url() -> Result<()> {
     let (url, wrong) =
         (url.replace("127.0.0.1", "localhost"), url.replace("127.0.0.1", NAME).replace("localhost", NAME));
     SpinRuntime::on_each(|runtime| {
-        let write = |url: &str| {
-            write_once(runtime, &[("broker", url), ("broker_address", &address), ("broker_ca", &authority)])
-        };
-        let (accepted, rejected) = (write(&url)?, write(&wrong)?);
+        let variables = |url| [("broker", url), ("broker_address", &*address), ("broker_ca", &*authority)];
+        let accepted = first_write(runtime, &variables(&*url), add)?;
+        let rejected = first_write(runtime, &variables(&*wrong), add_once)?;
         ensure!(accepted.status == 200, "{}", text(&accepted));
         ensure!(rejected.status == 503 && text(&rejected).contains("not valid for the host"), "{}", text(&rejected));
         Ok(())
@@ -90,7 +89,7 @@ fn error_for_an_unresolved_name_says_what_to_set() -> Result<()> {
             let application = start(runtime, &state, &[&[("broker", &*url)], &variables[..]].concat())?;
             // The first attempts to connect give up earlier than the DNS query.
             await_that(cause, || {
-                let response = add(&application, "x")?;
+                let response = add_once(&application, "x")?;
                 let error = text(&response);
                 ensure!(response.status == 503 && response.code()? == *code, "{variables:?}: {error}");
                 Ok([NAME, cause, "broker_address", "dns_address"].iter().all(|it| error.contains(it)))
@@ -114,9 +113,13 @@ fn start(runtime: SpinRuntime, state: &SpinStateDirectory, variables: &[(&str, &
 }
 
 /// Starts an application and returns the response to its first write.
-fn write_once(runtime: SpinRuntime, variables: &[(&str, &str)]) -> Result<TestResponse> {
+fn first_write(
+    runtime: SpinRuntime,
+    variables: &[(&str, &str)],
+    write: fn(&SpinApplication, &str) -> Result<TestResponse>,
+) -> Result<TestResponse> {
     let state = SpinStateDirectory::new()?;
-    add(&start(runtime, &state, variables)?, "x")
+    write(&start(runtime, &state, variables)?, "x")
 }
 
 fn text(response: &TestResponse) -> String {
