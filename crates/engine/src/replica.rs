@@ -156,8 +156,7 @@ impl Replica {
         mut options: ReplicaOptions,
         short: Option<ShortSettings>,
     ) -> Result<Self, StartError> {
-        let is_function = matches!(options.lease, Lease::Granted { .. });
-        if short.is_some() && !is_function {
+        if short.is_some() && !matches!(options.lease, Lease::Granted { .. }) {
             return Err(StartError::Config("short invocations need `Lease::Granted`".to_owned()));
         }
         let has_bucket = broker.bucket().is_some();
@@ -199,8 +198,8 @@ impl Replica {
         let attachment = Attachment { name: started.name.clone(), retention_ms: options.config.retention_ms };
         let (link, log_may_be_lost, unreachable) = match first_connection(&*broker, &attachment).await {
             Ok((link, log_may_be_lost)) => (link, log_may_be_lost || is_log_new, None),
-            // A function has no supervisor that waits for the broker, and its requests cannot wait.
-            Err(error @ BrokerError::Unreachable(_)) if is_function && options.stores() => (None, true, Some(error)),
+            // The replica can serve its stored state until the broker is back.
+            Err(error @ BrokerError::Unreachable(_)) if options.stores() => (None, true, Some(error)),
             Err(error) => return Err(StartError::Broker(error)),
         };
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);

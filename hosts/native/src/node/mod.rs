@@ -64,7 +64,7 @@ Exit codes:
   1    the broker rejected the replica; --data is in use, damaged or unwritable; the replica trapped
        more than five times in a minute; or pending writes could not be published before the timeout
   2    usage error
-  3    the broker is unreachable
+  3    the broker is unreachable, and --data holds nothing to serve meanwhile
   6    another replica with the same name took over the inbox
   130  stopped by a second signal";
 

@@ -65,7 +65,7 @@ Exit codes:
   0    graceful shutdown: all writes were published and, with --data, saved
   1    a replica failed to start, or could not save or publish all of its writes at shutdown
   2    usage error
-  3    the broker is unreachable
+  3    the broker is unreachable, and --data holds nothing to serve meanwhile
   130  stopped by a second signal; stderr reports what was abandoned";
 
 /// Run a local cluster in this process

@@ -6,6 +6,7 @@ mod clocks;
 mod damage;
 mod disconnects;
 mod memory;
+mod outage_start;
 mod process;
 mod shutdown;
 
