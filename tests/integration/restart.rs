@@ -142,7 +142,7 @@ fn new_log_and_directory() -> Result<()> {
     let cluster = fresh_cluster("datadir");
     let directory = ScratchPath::new("data");
     let data = directory.to_str().context("the path is not UTF-8")?;
-    let old = NodeProcess::start(&cluster, "old", &["--data", data])?;
+    let old = NodeProcess::start(&cluster, "old", &["--broker-log=false", "--data", data])?;
     old.await_ready()?;
     old.client()?.send("POST", UNTOUCHED, &[], br#"{"increment":7}"#)?.value()?;
     old.leave()?;

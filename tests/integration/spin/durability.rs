@@ -102,7 +102,7 @@ fn writes_of_peers_are_stored_before_a_read_reveals_them() -> Result<()> {
         let stored = deployment.recover(application)?;
         ensure!(read_after(&stored, ADS, &written)?.status == 404);
         for path in registers {
-            ensure!(stored.get(&path)?.value()? == value, "{path} has another value");
+            ensure!(stored.read(&path)?.value()? == value, "{path} has another value");
         }
         node.kill()
     })

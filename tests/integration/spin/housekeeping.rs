@@ -5,11 +5,20 @@ use std::{fs, thread};
 use anyhow::{Context, Result, ensure};
 use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{SpinApplication, SpinRuntime};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::durability::SpinDeployment;
 
 const VISITS: &str = "/v1/data/gcounter/visits";
+
+/// Repeats an idempotent write, since the broker's confirm can time out on a busy machine.
+fn post_until_confirmed(application: &SpinApplication, path: &str, body: &Value) -> Result<()> {
+    await_that("the write is confirmed", || {
+        let response = application.post(path, body)?;
+        ensure!(response.status == 200 || response.code()? == "unconfirmed", "{response:?}");
+        Ok(response.status == 200)
+    })
+}
 
 fn count(application: &SpinApplication, name: &str) -> Result<u64> {
     application.stats()?["kv"][name].as_u64().with_context(|| format!("the store does not count {name}"))
@@ -77,15 +86,14 @@ fn concurrent_writes_to_a_large_store_cost_about_their_own_size() -> Result<()> 
     let application = deployment.start("128")?;
     for first in (0..KEYS).step_by(500) {
         let set = |key: usize| json!({"type": "lwwregister", "key": key.to_string(), "set": "x".repeat(40)});
-        ensure!(application.post("/v1/batch", &(first..first + 500).map(set).collect())?.status == 200);
+        post_until_confirmed(&application, "/v1/batch", &(first..first + 500).map(set).collect())?;
     }
     await_that("the instances have gone", || Ok(application.stats()?["instances"] == 0))?;
     let (stored, written) = (count(&application, "stored_bytes")?, count(&application, "set_bytes")?);
 
     let path = |writer, number| format!("/v1/data/lwwregister/{}", (writer * WRITES_EACH + number) * 997 % KEYS);
     let write = |writer| {
-        let set = |it| application.post(&path(writer, it), &json!({"set": it}));
-        (0..WRITES_EACH).try_for_each(|it| set(it)?.value().map(drop))
+        (0..WRITES_EACH).try_for_each(|it| post_until_confirmed(&application, &path(writer, it), &json!({"set": it})))
     };
     thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || write(writer))).collect();
@@ -97,9 +105,9 @@ fn concurrent_writes_to_a_large_store_cost_about_their_own_size() -> Result<()> 
     ensure!(count(&application, "repeated_deletes")? * 10 < count(&application, "deleted_keys")?, "{stats}");
 
     let recovered = deployment.recover(application)?;
-    ensure!(recovered.get("/v1/status")?.json()?["keys"] == KEYS);
+    ensure!(recovered.read("/v1/status")?.json()?["keys"] == KEYS);
     for writer in 0..WRITERS {
-        ensure!(recovered.get(&path(writer, WRITES_EACH - 1))?.value()? == json!(WRITES_EACH - 1));
+        ensure!(recovered.read(&path(writer, WRITES_EACH - 1))?.value()? == json!(WRITES_EACH - 1));
     }
     Ok(())
 }

@@ -182,7 +182,7 @@ fn spin_and_native_replicas_form_one_cluster() -> Result<()> {
     }
     settle(&both, &nodes)?;
     let responses = |path: &str| -> Result<Vec<TestResponse>> {
-        let of_spin = applications.iter().map(|application| application.get(path));
+        let of_spin = applications.iter().map(|application| application.read(path));
         of_spin.chain(nodes.iter().map(|node| node.client()?.get(path))).collect()
     };
     for response in responses("/v1/data/orset/k")? {
@@ -233,7 +233,7 @@ fn writes_survive_eviction_and_platform_restart() -> Result<()> {
     let other_state = SpinStateDirectory::new()?;
     let other = start(&cluster, &other_state, &[])?;
     settle(&[&application, &other], &[])?;
-    ensure!(other.get("/v1/data/pncounter/n")?.value()? == json!(59));
+    ensure!(other.read("/v1/data/pncounter/n")?.value()? == json!(59));
     other.kill()?;
     application.kill()
 }

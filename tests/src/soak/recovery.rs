@@ -3,7 +3,6 @@
 //! to bootstrap from.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -26,6 +25,8 @@ use crate::rng::SimRng;
 const KEYS: u64 = 40_000;
 const FILL_BATCH_SIZE: u64 = 1_000;
 const REPLICAS: usize = 3;
+/// The names of the nodes and their directories. `dayfly up` uses the directory of the first.
+const NAMES: [&str; REPLICAS] = ["a", "b", "c"];
 /// The number of concurrent clients that send a write and disconnect before the response.
 const DISCONNECTING_CLIENTS: usize = 16;
 const DISCONNECT_AFTER: Duration = Duration::from_millis(3);
@@ -227,16 +228,15 @@ impl RecoveryCluster {
         let (broker, replicas) = (broker_url()?, REPLICAS.to_string());
         let common = ["--json", "--listen", "127.0.0.1:0", "--broker", &broker, "--cluster", &self.cluster];
         let retention = SoakSettings::RETENTION_S.to_string();
-        let common = common.into_iter().chain(["--save-seconds", SAVE_SECONDS, "--retention", &retention]);
+        let storage = ["--broker-log=false", "--save-seconds", SAVE_SECONDS, "--retention", &retention];
+        let common = common.into_iter().chain(storage);
         let commands: Vec<Vec<String>> = match mode {
             LaunchMode::Up => {
-                vec![["up", "--replicas", &replicas, "--data", &self.data("")?].map(str::to_owned).to_vec()]
+                vec![["up", "--replicas", &replicas, "--data", &self.data(NAMES[0])?].map(str::to_owned).to_vec()]
             }
             LaunchMode::Nodes => {
-                let of = |name: &String| {
-                    Ok(["node", "--name", name, "--data", &self.data(name)?].map(str::to_owned).to_vec())
-                };
-                self.names()?.iter().map(of).collect::<Result<_>>()?
+                let of = |name| Ok(["node", "--name", name, "--data", &self.data(name)?].map(str::to_owned).to_vec());
+                NAMES.into_iter().map(of).collect::<Result<_>>()?
             }
         };
         let start = |command: &[String]| {
@@ -254,22 +254,6 @@ impl RecoveryCluster {
     fn data(&self, name: &str) -> Result<String> {
         let path = self.directory.join(name);
         path.to_str().map(str::to_owned).with_context(|| format!("{} is not UTF-8", path.display()))
-    }
-
-    /// Returns `REPLICAS` replica names, preferring those that already have a data directory.
-    fn names(&self) -> Result<Vec<String>> {
-        fs::create_dir_all(&self.directory)?;
-        let mut names = Vec::new();
-        for entry in fs::read_dir(&self.directory)? {
-            let entry = entry?;
-            if entry.file_type()?.is_dir() {
-                names.push(entry.file_name().to_string_lossy().into_owned());
-            }
-        }
-        names.sort_unstable();
-        names.extend((1..).map(|number| format!("new-{number}")).take(REPLICAS.saturating_sub(names.len())));
-        names.truncate(REPLICAS);
-        Ok(names)
     }
 
     fn fill(&self) -> Result<()> {
