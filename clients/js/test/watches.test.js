@@ -90,8 +90,10 @@ test("watches", async (t) => {
     const db = client(seen.url);
     const watches = times(2, () => db.gcounter("buffered").watch());
     await nextOfAll(watches);
+    let count = 0;
     const receiveIncrement = async () => {
-      const [values, count] = await Promise.all([nextOfAll(watches), writer.gcounter("buffered").increment()]);
+      count++;
+      const [values] = await Promise.all([nextOfAll(watches), writer.gcounter("buffered").increment()]);
       assert.deepEqual(values, [count, count]);
     };
     while (seen.streams === 0) await receiveIncrement();

@@ -49,7 +49,11 @@ fn node(cluster: &str, name: &str, args: &[&str]) -> ServingProcess {
 
 /// Starts a node that connects to the broker through `proxy`.
 fn node_via_proxy(proxy: &OutageProxy, cluster: &str, name: &str, args: &[&str]) -> ServingProcess {
-    node_at(&format!("amqp://guest:guest@{}/", proxy.address()), cluster, name, args)
+    node_at(&proxy_url(proxy), cluster, name, args)
+}
+
+fn proxy_url(proxy: &OutageProxy) -> String {
+    format!("amqp://guest:guest@{}/", proxy.address())
 }
 
 fn node_at(broker: &str, cluster: &str, name: &str, args: &[&str]) -> ServingProcess {

@@ -5,7 +5,7 @@ use dayfly_test_support::poll::wait_for;
 use serde_json::json;
 
 use super::process::{ServingProcess, broker_proxy, fresh_cluster, run};
-use super::{Cleanup, VISITS, node};
+use super::{Cleanup, VISITS, node, proxy_url};
 
 fn increment_when_ready(process: &ServingProcess) {
     wait_for(|| process.get("/readyz").status == 200, || process.get("/readyz").text());
@@ -17,7 +17,7 @@ fn check_start_in_outage(command: &str) {
     let cluster = fresh_cluster("outage-start");
     let _cleanup = Cleanup(cluster.clone());
     let (proxy, directory) = (broker_proxy(), ScratchPath::new("data"));
-    let (broker, data) = (format!("amqp://guest:guest@{}/", proxy.address()), directory.to_str().expect("UTF-8"));
+    let (broker, data) = (proxy_url(&proxy), directory.to_str().expect("UTF-8"));
     let args = [command, "--json", "--broker", &broker, "--cluster", &cluster, "--retention", "60", "--data", data];
     let first_run = ServingProcess::start(&args);
     increment_when_ready(&first_run);
