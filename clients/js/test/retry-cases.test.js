@@ -3,10 +3,9 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import { setImmediate as nextTurn } from "node:timers/promises";
 import { Dayfly } from "dayfly";
 import { Sessions } from "dayfly/sessions";
-import { timing } from "../src/base/time.js";
+import { useVirtualClock } from "./virtual-clock.js";
 
 const { responses, cases } = JSON.parse(readFileSync(new URL("../../../tests/fixtures/retries.json", import.meta.url)));
 const TIMEOUT_MS = 5000;
@@ -21,31 +20,6 @@ const CALLS = {
   reset: (db) => limiter(db).reset("n"),
   logout: (db) => new Sessions(db).destroy("0".repeat(48)),
 };
-
-class VirtualClock {
-  #now = 0;
-  #timers = new Set();
-  now = () => this.#now;
-
-  startTimer = (callback, ms) => {
-    const timer = { at: this.#now + ms, callback };
-    this.#timers.add(timer);
-    return () => this.#timers.delete(timer);
-  };
-
-  /** Jumps from timer to timer until the promise has settled. */
-  async run(promise) {
-    let isSettled = false;
-    const settled = Promise.allSettled([promise]).finally(() => (isSettled = true));
-    for (await nextTurn(); !isSettled; await nextTurn()) {
-      const [timer] = [...this.#timers].sort((one, other) => one.at - other.at);
-      this.#timers.delete(timer);
-      this.#now = timer.at;
-      timer.callback();
-    }
-    return (await settled)[0];
-  }
-}
 
 /** Serves the responses of a case, and records the requests. */
 class Script {
@@ -97,9 +71,7 @@ function checkAttempts({ attempts, afterwards, call, options }, requests) {
 
 for (const scenario of cases) {
   test(scenario.name, async (t) => {
-    const clock = new VirtualClock();
-    t.mock.method(timing, "now", clock.now);
-    t.mock.method(timing, "startTimer", clock.startTimer);
+    const clock = useVirtualClock(t);
     const script = new Script(scenario, clock);
     const { idempotencyKey, ...options } = scenario.options ?? {};
     const urls = [...scenario.urls].map((letter) => `http://${letter}.invalid`);

@@ -5,13 +5,15 @@ import { test } from "node:test";
 import { Dayfly } from "dayfly";
 import { sessionStore } from "dayfly/express";
 import session from "express-session";
+import { timing } from "../src/base/time.js";
 import { eventually } from "./servers.js";
+import { useVirtualClock } from "./virtual-clock.js";
 
 /** Returns a limiter whose replicas refuse connections until `replica.upAt`. */
 function limiterOf(replica, urls) {
   async function fetch(url) {
     replica.paths.push(new URL(url).pathname);
-    if (Date.now() < replica.upAt) throw new TypeError("fetch failed", { cause: { code: "ECONNREFUSED" } });
+    if (timing.now() < replica.upAt) throw new TypeError("fetch failed", { cause: { code: "ECONNREFUSED" } });
     return Response.json({ value: 0 });
   }
   return new Dayfly(urls, { fetch }).limiter("api", { limit: 1, windowMs: 1000 });
@@ -34,9 +36,11 @@ test("in a known outage only probes are sent, and one ends it", async () => {
   await eventually(() => limiter.peek("anna"));
 });
 
-test("a restart of a second causes no error", async () => {
-  const limiter = limiterOf({ upAt: Date.now() + 1000, paths: [] }, "http://a.invalid");
-  await Promise.all(Array.from({ length: 50 }, () => limiter.peek("anna")));
+test("a restart of a second causes no error", async (t) => {
+  const clock = useVirtualClock(t);
+  const limiter = limiterOf({ upAt: 1000, paths: [] }, "http://a.invalid");
+  const { reason } = await clock.run(Promise.all(Array.from({ length: 50 }, () => limiter.peek("anna"))));
+  assert.ifError(reason);
 });
 
 test("an error with which Next.js interrupts rendering is neither retried nor wrapped", async (t) => {

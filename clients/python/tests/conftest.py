@@ -1,3 +1,4 @@
+import time
 from collections.abc import Iterator
 
 import django.conf
@@ -20,6 +21,32 @@ settings.register_profile(
     "seeded", derandomize=True, deadline=None, max_examples=200, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("seeded")
+
+
+class Clock:
+    """Replaces the module `time`."""
+
+    time = staticmethod(time.time)
+    now = 0.0
+
+    def monotonic(self):
+        return self.now
+
+    def sleep(self, seconds):
+        self.now += seconds
+
+    async def async_sleep(self, seconds):
+        self.sleep(seconds)
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    """Runs the client's retries in virtual time."""
+    clock = Clock()
+    for module in ("_cluster", "_drivers", "_outage", "_retries"):
+        monkeypatch.setattr(f"dayfly.{module}.time", clock)
+    monkeypatch.setattr("asyncio.sleep", clock.async_sleep)
+    return clock
 
 
 @pytest.fixture(scope="session")

@@ -4,6 +4,7 @@ import asyncio
 import socket
 import struct
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -36,6 +37,8 @@ class Handler(BaseHTTPRequestHandler):
         self.server.requests.append(self.headers)
         if "held" in self.path:
             self.server.gate.wait()
+        if self.server.is_broken:
+            return self._reset()
         self.send_response(200)
         for name, value in {"dayfly-replica": "a", "content-length": "12", **self.server.headers}.items():
             self.send_header(name, value)
@@ -57,6 +60,7 @@ class Server(ThreadingHTTPServer):
     """Holds the requests for keys named "held…" until `gate` is set."""
 
     request_queue_size = 1024
+    is_broken = False
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
@@ -160,11 +164,15 @@ def test_a_write_that_never_gets_a_connection_is_not_in_doubt(server, connect):
 def test_queued_calls_follow_a_failover(server, connect):
     with closing(Server()) as other:
         other.gate.set()
-        caller = connect([server.url, other.url], timeout=2)
-        assert [write.result() for write in start_held_writes(caller, 250)] == [7] * 250
-    # A call that gets its connection just before the failover is still sent to the first URL, and
-    # so is one that times out at the second.
-    assert len(server.requests) < 250
+        writes = start_held_writes(connect([server.url, other.url]), 250)
+        server.await_requests(REQUESTS_MAX)
+        # A call checks for a failover only if it has waited.
+        time.sleep(0.2)
+        server.is_broken = True
+        server.gate.set()
+        assert [write.result() for write in writes] == [7] * 250
+    # A call that gets its connection just before the failover is still sent to the first URL.
+    assert len(server.requests) <= 2 * REQUESTS_MAX
 
 
 def test_a_retry_after_a_reset_takes_a_new_connection(server, connect):

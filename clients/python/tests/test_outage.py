@@ -1,7 +1,6 @@
 """The adapters while no replica responds."""
 
 import asyncio
-import time
 
 import httpx
 import pytest
@@ -11,21 +10,21 @@ from dayfly import AsyncClient, Client, Unavailable
 
 
 class Replica:
-    """A transport that refuses connections until `up_at`."""
+    """A transport that refuses connections until the clock shows `up_at`."""
 
-    def __init__(self, up_at: float) -> None:
-        self.up_at, self.paths = up_at, list[str]()
+    def __init__(self, clock, up_at: float = float("inf")) -> None:
+        self.clock, self.up_at, self.paths = clock, up_at, list[str]()
         self.transport = httpx.MockTransport(self.respond)
 
     def respond(self, request: httpx.Request) -> httpx.Response:
         self.paths.append(request.url.path)
-        if time.monotonic() < self.up_at:
+        if self.clock.now < self.up_at:
             raise httpx.ConnectError("refused")
         return httpx.Response(200, json={"value": 0}, headers={"dayfly-replica": "a"})
 
 
-def test_a_known_outage_sends_only_probes_and_ends_with_one() -> None:
-    replica = Replica(float("inf"))
+def test_a_known_outage_sends_only_probes_and_ends_with_one(clock) -> None:
+    replica = Replica(clock)
     db = Client(["http://a.invalid", "http://b.invalid"], http=httpx.Client(transport=replica.transport))
     limiter = db.limiter("api", limit=1, window=1)
     with pytest.raises(Unavailable, match="in time"):
@@ -37,6 +36,7 @@ def test_a_known_outage_sends_only_probes_and_ends_with_one() -> None:
     replica.up_at = 0
 
     def has_recovered() -> bool:
+        clock.sleep(0.05)
         try:
             return limiter.peek("anna").allowed
         except Unavailable:
@@ -45,9 +45,9 @@ def test_a_known_outage_sends_only_probes_and_ends_with_one() -> None:
     wait_for(has_recovered)
 
 
-def test_the_async_client_detects_an_outage_too() -> None:
+def test_the_async_client_detects_an_outage_too(clock) -> None:
     async def peek_twice() -> None:
-        db = AsyncClient("http://a.invalid", http=httpx.AsyncClient(transport=Replica(float("inf")).transport))
+        db = AsyncClient("http://a.invalid", http=httpx.AsyncClient(transport=Replica(clock).transport))
         for message in ("in time", "nothing was sent"):
             with pytest.raises(Unavailable, match=message):
                 await db.limiter("api", limit=1, window=1).peek("anna")
@@ -56,8 +56,8 @@ def test_the_async_client_detects_an_outage_too() -> None:
     asyncio.run(peek_twice())
 
 
-def test_a_restart_of_a_second_causes_no_error() -> None:
-    db = Client("http://a.invalid", http=httpx.Client(transport=Replica(time.monotonic() + 1).transport))
+def test_a_restart_of_a_second_causes_no_error(clock) -> None:
+    db = Client("http://a.invalid", http=httpx.Client(transport=Replica(clock, up_at=1).transport))
     assert db.limiter("api", limit=1, window=1).peek("anna").allowed
 
 

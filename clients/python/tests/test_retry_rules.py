@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -21,31 +20,6 @@ RUNS = [
     for case in RULES["cases"]
     for kind in ([Client] if case["call"] == "logout" else [Client, AsyncClient])
 ]
-
-
-class Clock:
-    """Replaces the module `time`."""
-
-    time = staticmethod(time.time)
-    now = 0.0
-
-    def monotonic(self):
-        return self.now
-
-    def sleep(self, seconds):
-        self.now += seconds
-
-    async def async_sleep(self, seconds):
-        self.sleep(seconds)
-
-
-@pytest.fixture
-def clock(monkeypatch):
-    clock = Clock()
-    for module in ("_cluster", "_drivers", "_outage", "_retries"):
-        monkeypatch.setattr(f"dayfly.{module}.time", clock)
-    monkeypatch.setattr("asyncio.sleep", clock.async_sleep)
-    return clock
 
 
 @dataclass
