@@ -12,7 +12,9 @@ pub fn encode(bytes: &[u8]) -> String {
 /// Decodes the output of [`encode`]. Uppercase digits are rejected, so that each value has exactly
 /// one encoding.
 pub fn decode(text: &str) -> Option<Vec<u8>> {
-    hex::decode(text).ok().filter(|_| !text.bytes().any(|byte| byte.is_ascii_uppercase()))
+    let mut bytes = vec![0; text.len() / 2];
+    hex::decode_to_slice(text, &mut bytes).ok()?;
+    (!text.bytes().any(|byte| byte.is_ascii_uppercase())).then_some(bytes)
 }
 
 #[cfg(test)]

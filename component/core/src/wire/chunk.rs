@@ -102,7 +102,8 @@ impl Chunk {
 
     /// Appends the canonical encoding to `out`.
     pub fn write(&self, out: &mut ByteWriter) {
-        let mut parts = PartsWriter::default();
+        let payload_bytes = self.parts.iter().flat_map(|part| &part.entries).map(|entry| entry.payload.len()).sum();
+        let mut parts = PartsWriter { payloads: ByteWriter::with_capacity(payload_bytes), ..PartsWriter::default() };
         self.parts.iter().for_each(|part| parts.add(part));
         parts.end(&self.cells, out);
     }
@@ -139,7 +140,7 @@ impl PartsWriter {
         // The second byte is reserved and always 0.
         out.byte(0);
         self.dots.end(out);
-        let mut column = ByteWriter::new();
+        let mut column = ByteWriter::with_capacity(cells.iter().map(|cell| cell.name.len() + 2).sum());
         cells.iter().for_each(|cell| write_cell(&mut column, cell));
         [column, self.seqs, self.numbers, self.lengths].into_iter().for_each(|column| out.column(column));
         out.raw(&self.payloads.into_bytes());

@@ -190,7 +190,7 @@ impl Frame {
 
     /// Encodes the frame except for its trailing chunk, which the caller must append.
     pub fn begin(&self, cluster: &str) -> ByteWriter {
-        let mut out = ByteWriter::new();
+        let mut out = ByteWriter::with_capacity(HEADER_MAX_BYTES);
         out.byte(VERSION);
         out.text(cluster);
         out.number(self.era.0.into());
