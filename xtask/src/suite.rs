@@ -41,7 +41,7 @@ const TEST_THREADS_MIN: usize = 4;
 
 /// Number of jobs that run concurrently, besides the CPU-bound ones. Each gets its own RabbitMQ,
 /// since some tests stop the broker. With more, two cores are so busy that tests miss deadlines.
-const LANES: usize = 3;
+const LANES: usize = 2;
 
 /// The jobs that pass without reporting a number of tests.
 const JOBS_WITHOUT_TESTS: [&str; 5] =
