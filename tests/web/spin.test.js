@@ -104,7 +104,8 @@ for (const [name, platform, options] of [
     test("a logout in a broker outage is final at every instance", options, async (t) => {
       const { url, proxy } = await application(t);
       const users = Array.from({ length: 40 }, () => new Sessions(new Dayfly(url, TIMEOUTS), { outage: "existing" }));
-      const ids = await Promise.all(users.map((sessions) => sessions.create({})));
+      // A new instance whose connection is slow to open rejects logins, as in an outage.
+      const ids = await Promise.all(users.map((sessions) => eventually(() => sessions.create({}))));
       proxy.cut();
       const logOut = async (sessions, index) => {
         await sessions.destroy(ids[index]);

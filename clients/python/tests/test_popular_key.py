@@ -5,6 +5,7 @@ import math
 import random
 import uuid
 from contextlib import closing
+from unittest.mock import patch
 
 import httpx
 import pytest
@@ -65,7 +66,9 @@ def in_rounds(url, check):
         async with httpx.AsyncClient(transport=network) as http, AsyncClient(url, http=http, **TIMEOUTS) as db:
             await check(db, network, uuid.uuid4().hex)
 
-    asyncio.run(main())
+    # A round can take any length of real time, which a waiting read would take for an outage.
+    with patch("dayfly._retries._OUTAGE_PAUSE_SECONDS", math.inf):
+        asyncio.run(main())
 
 
 @pytest.mark.parametrize(("fresh", "visits"), [(False, VISITS_PER_ROUND), (True, VISITS_PER_ROUND), (False, 300)])
