@@ -86,6 +86,15 @@ fn retry_keeps_the_only_deadline_of_its_value() {
 }
 
 #[test]
+fn retry_keeps_the_deadline_of_its_writers_other_increments() {
+    let request = r#""increment":2,"expires_in":50"#;
+    let mut trio = after_first_attempt(GCounter, request);
+    trio.at(2).expire(0, 10).at(3).write(1, 4).attempt(1, request).sync(0, 1).delete(0);
+    assert_eq!(trio.merge().numbers(), [4]);
+    assert_eq!(trio.at(53).value(), None);
+}
+
+#[test]
 fn retry_keeps_its_deadline_if_a_peer_may_have_collected_the_other() {
     let request = r#""increment":2,"expires_in":100"#;
     let mut trio = after_first_attempt(GCounter, request);
