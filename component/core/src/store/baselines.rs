@@ -113,12 +113,24 @@ impl DeletedTotals {
 impl Store {
     /// Remembers the totals in a newly stored record of a deletion.
     pub(super) fn note_deletion_record(&mut self, payload: &[u8]) {
-        for (counter, total) in deleted_totals::parse(payload) {
-            if self.find(&counter).is_some() {
-                self.deleted_totals.reappeared.push((counter.clone(), total));
-            }
-            self.deleted_totals.insert(counter, total);
+        deleted_totals::parse(payload).into_iter().for_each(|(counter, total)| self.note_deleted(counter, total));
+    }
+
+    /// Remembers the amount of `entry`, if that is a baseline which a join or a collection is about
+    /// to remove. Its remover may lack a newer total of the writer, which still includes the amount.
+    pub(super) fn note_removed_baseline(&mut self, entry: EntryRef) {
+        let cell = self.cell_of(entry);
+        if cell.leaf == DataType::Baseline {
+            let total = Baseline::parse(self.payload(entry)).expect("payloads are checked on decoding");
+            self.note_deleted(Cell { leaf: total.leaf, ..cell.clone() }, total);
         }
+    }
+
+    fn note_deleted(&mut self, counter: Cell, total: Baseline) {
+        if self.find(&counter).is_some() {
+            self.deleted_totals.reappeared.push((counter.clone(), total));
+        }
+        self.deleted_totals.insert(counter, total);
     }
 
     /// Returns the total of `writer` that was recently deleted from `counter`.

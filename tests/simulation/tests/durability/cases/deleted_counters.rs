@@ -67,3 +67,22 @@ fn replica_that_starts_after_the_deletion_subtracts_the_amount() {
     pair.run(1_000);
     assert_eq!(pair.read(successor, "gcounter"), 1);
 }
+
+#[test]
+fn extension_that_arrives_after_the_collection_does_not_restore_the_deleted_amount() {
+    let mut pair = Pair::new();
+    let (deleter, writer) = (pair.active, pair.other);
+    pair.write(writer, "gcounter", &[json!({"increment": 10, "expires_in": 30})]);
+    pair.cluster.query(writer, &batch("gcounter", &[json!({"increment": 1})], &[])).expect("a call");
+    pair.write(deleter, "gcounter", &[json!({"delete": true})]);
+    pair.run(1_000);
+    assert_eq!(pair.read_both("gcounter"), [1, 1]);
+
+    pair.cluster.disconnect(writer);
+    pair.write(writer, "gcounter", &[json!({"increment": 2, "expires_in": 900})]);
+    pair.run(90_000);
+    assert_eq!(pair.read(deleter, "gcounter"), Value::Null);
+    pair.cluster.reconnect(writer);
+    pair.run(60_000);
+    assert_eq!(pair.read_both("gcounter"), [3, 3]);
+}
