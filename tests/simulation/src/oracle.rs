@@ -1,6 +1,8 @@
 //! The oracle observes every call, updates the reference model, and checks the replica's store,
 //! responses and frames against it.
 
+mod corrections;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -12,13 +14,12 @@ use dayfly_core::dot::{Dot, Seq, WriterId};
 use dayfly_core::effect::{Effects, FrameId, PublishOutcome, Receipt, Route};
 use dayfly_core::frame::{Frame, FrameBody, HEADER_MAX_BYTES, OverlayDelta, RepairQuery, RepairRequest};
 use dayfly_core::http::Response;
-use dayfly_core::payload::baseline::Baseline;
 use dayfly_core::payload::deleted_totals;
 use dayfly_core::store::Store;
 use dayfly_core::time::Timestamp;
 
 use super::history::{RecordedWrite, WriteHistory};
-use super::model::{DotModel, ExpectedState, ModelEntry};
+use super::model::{DotModel, ExpectedState};
 use super::shares::CombinerModel;
 use super::types::{EntryContent, ModelTransaction, SimOperation, UNKNOWN_STAMP};
 use super::value;
@@ -339,6 +340,7 @@ impl SimOracle {
         if response.status >= 400 {
             return self.check_rejection(call, operations, response).map(|()| None);
         }
+        self.record_baselines_before(call, operations)?;
         let write = self.perform(call, operations, true)?;
         match (write, response.after) {
             (None, None) => {}
@@ -439,49 +441,6 @@ impl SimOracle {
         let operations = operations.to_vec();
         let write = RecordedWrite { operations, writer, seqs, puts, drops, found, confirmed: false };
         Ok(Some(self.history.add(write)))
-    }
-
-    /// Records the entries with deleted counter amounts that a node wrote during the call, and
-    /// checks that some write really deleted each amount.
-    fn record_baselines(&mut self, ObservedCall { node, store, .. }: ObservedCall<'_>) -> Result<()> {
-        let node_model = &mut self.nodes[node];
-        let new = store.context().map(|(writer, _)| writer).find(|writer| !self.model.knows_writer(*writer));
-        let Some(writer) = new.or(node_model.writer) else { return Ok(()) };
-        let last = store.seen(writer).map_or(0, |seen| seen.max());
-        for entry in (node_model.view.max_seq(writer) + 1..=last).flat_map(|seq| store.entries_within(writer, seq, seq))
-        {
-            let (dot, cell) = (store.dot(entry), store.cell_of(entry).clone());
-            let content = EntryContent::of_payload(cell.leaf, store.payload(entry));
-            let (content, amounts) = match content {
-                Some(content @ EntryContent::Baseline(leaf, up_to, total)) => {
-                    *(if up_to.writer == writer { &mut self.own_baselines } else { &mut self.baselines }) += 1;
-                    (content, vec![(Cell { leaf, ..cell.clone() }, Baseline { leaf, up_to, total })])
-                }
-                Some(EntryContent::DeletedTotals(totals)) if !totals.is_empty() => {
-                    self.model.let_expire(dot);
-                    (EntryContent::DeletedTotals(totals.clone()), totals)
-                }
-                _ => bail!("the replica wrote {content:?} into {cell:?} without a request"),
-            };
-            for (counter, Baseline { up_to, total, .. }) in amounts {
-                ensure!(self.history.was_deleted(up_to, &counter, total), "no write deleted {total} of {counter:?}");
-            }
-            let (seqs, drops) = (dot.seq.0..dot.seq.0 + 1, BTreeSet::new());
-            let puts = [(dot, Rc::new(ModelEntry { cell, content }))].into();
-            self.model.record_write(writer, seqs.clone(), &puts, &drops);
-            node_model.view.write(writer, seqs.clone(), &puts, &drops);
-            node_model.writer = Some(writer);
-            node_model.unsent_writes.push(self.history.add(RecordedWrite {
-                operations: Vec::new(),
-                writer,
-                seqs,
-                puts,
-                drops,
-                found: BTreeSet::new(),
-                confirmed: false,
-            }));
-        }
-        Ok(())
     }
 
     /// Checks the response to a read against the node's expected state.

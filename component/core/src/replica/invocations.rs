@@ -10,6 +10,7 @@ impl Replica {
     pub fn invoke(&mut self, request: &Request, turn: &mut Turn<'_>) -> Response {
         self.begin(turn);
         self.node.apply_folds();
+        self.corrections.make_before_request(&mut self.node, &mut self.idempotency, turn);
         self.node.store.begin_request();
         let (mut response, after) = match api::parse(request).and_then(|call| self.handle_call(call, turn)) {
             Ok(result) => result,

@@ -1,11 +1,15 @@
 //! A counter is deleted while its writer adds to it, and neither replica learns of the other's
 //! write.
 
+use dayfly_core::cell::DataType;
+use dayfly_simulation::cluster::SimCluster;
 use dayfly_simulation::node::SimNodeId;
+use dayfly_simulation::plan::SimPlan;
+use dayfly_simulation::types::KeyAction;
 use serde_json::{Value, json};
 
 use super::{Pair, batch};
-use crate::join;
+use crate::{cluster, join, operate};
 
 /// Returns the frames of a write at `node`, which dies before the broker delivers anything.
 fn write_and_die(pair: &mut Pair, node: SimNodeId, data_type: &str, operation: Value) -> Vec<Vec<u8>> {
@@ -45,8 +49,11 @@ fn third_replica_subtracts_the_deleted_amount() {
             ];
             writes.rotate_left(is_deletion_first.into());
             writes.iter().for_each(|frames| pair.cluster.receive(third, frames).expect("a call"));
-            pair.run(1_000);
-            assert_eq!(pair.read(third, data_type), expected, "{first}, deletion first: {is_deletion_first}");
+            // The first read must not have to wait for the correction.
+            for _ in 0..2 {
+                assert_eq!(pair.read(third, data_type), expected, "{first}, deletion first: {is_deletion_first}");
+                pair.run(1_000);
+            }
         }
     }
 }
@@ -85,4 +92,27 @@ fn extension_that_arrives_after_the_collection_does_not_restore_the_deleted_amou
     pair.cluster.reconnect(writer);
     pair.run(60_000);
     assert_eq!(pair.read_both("gcounter"), [3, 3]);
+}
+
+#[test]
+fn write_at_a_third_replica_follows_the_subtraction() {
+    for (action, expected) in [(KeyAction::Count(2), json!(3)), (KeyAction::Delete, Value::Null)] {
+        let mut cluster = cluster(SimPlan::fault_free());
+        let [writer, deleter, third] = ["a", "b", "c"].map(|name| join(&mut cluster, name, name == "a"));
+        cluster.run_for(2_000).expect("a run");
+        let write = |cluster: &mut SimCluster<'_>, node, action| {
+            let response = operate(cluster, node, "k", DataType::GCounter, action);
+            cluster.run_for(100).expect("a run");
+            response
+        };
+        write(&mut cluster, writer, KeyAction::Count(10));
+        cluster.disconnect(deleter);
+        write(&mut cluster, writer, KeyAction::Count(1));
+        cluster.freeze(writer);
+        cluster.reconnect(deleter);
+        write(&mut cluster, deleter, KeyAction::Delete);
+        assert_eq!(cluster.oracle.as_ref().map(|oracle| oracle.baselines), Some(0), "the wait is not over");
+        let response = write(&mut cluster, third, action);
+        assert_eq!(serde_json::from_slice::<Value>(&response.body).unwrap_or_default()["value"], expected);
+    }
 }
