@@ -1,8 +1,6 @@
 //! Tests that each connection or configuration failure has a distinct error that suggests a fix and
 //! never contains the password.
 
-use std::time::Duration;
-
 use dayfly_engine::amqp::{self, AmqpConfig, Flaw, QueueType};
 use dayfly_engine::contract::{Route, Verdict};
 use dayfly_engine::{AmqpBroker, Attachment, Broker, BrokerError};
@@ -141,11 +139,14 @@ async fn non_amqp_server_is_reported() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
     let address = listener.local_addr().expect("the socket is bound");
     tokio::spawn(async move {
+        // Keep the sockets open, so that the client reads the response first.
+        let mut open = Vec::new();
         while let Ok((stream, _)) = listener.accept().await {
+            // Like an HTTP server, wait for the request.
+            stream.readable().await.expect("it is open");
             stream.writable().await.expect("it is open");
             let _ = stream.try_write(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n");
-            // Keep the socket open until the client has read the response.
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            open.push(stream);
         }
     });
     assert_connection_fails(config_for(format!("amqp://u:s3cret@{address}/")), |error| {
