@@ -65,7 +65,7 @@ impl Group {
         }
         let mut results = GroupResults::default();
         for outcome in outcomes {
-            results.push(&ApiResponse::error(&outcome.err().unwrap_or(RequestError::NotGrouped)));
+            results.push(ApiResponse::error(&outcome.err().unwrap_or(RequestError::NotGrouped)));
         }
         Err(results.finish())
     }
@@ -139,7 +139,7 @@ impl GroupResults {
         self.body.len()
     }
 
-    pub fn push(&mut self, response: &ApiResponse) {
+    pub fn push(&mut self, response: ApiResponse) {
         let separator = if self.bytes() == 0 { "" } else { "," };
         self.append(&[separator.as_bytes(), br#"{"status":"#]);
         serde_json::to_writer(&mut self.body, &response.status).expect("writing to a Vec cannot fail");
@@ -148,13 +148,25 @@ impl GroupResults {
             self.append(&[br#","context":""#, token.as_bytes(), b"\""]);
         }
         if !response.body.is_empty() {
-            self.append(&[br#","body":"#, &response.body]);
+            self.append(&[br#","body":"#]);
+            self.append_body(response.body);
         }
         self.body.push(b'}');
     }
 
-    pub fn finish(self) -> ApiResponse {
-        ApiResponse::json(200, [br#"{"results":["#, &self.body[..], br#"],"ordered":true}"#].concat())
+    pub fn finish(mut self) -> ApiResponse {
+        self.body.splice(..0, *br#"{"results":["#);
+        self.append(&[br#"],"ordered":true}"#]);
+        ApiResponse::json(200, self.body)
+    }
+
+    /// A body can have megabytes, and WebAssembly memory never shrinks, so the larger buffer is kept.
+    fn append_body(&mut self, mut body: Vec<u8>) {
+        if body.len() <= self.body.capacity() {
+            return self.append(&[&body]);
+        }
+        body.splice(..0, std::mem::take(&mut self.body));
+        self.body = body;
     }
 
     fn append(&mut self, parts: &[&[u8]]) {

@@ -142,7 +142,7 @@ fn read_ranking<R>(store: &Store, page: &KeysPage, read: impl FnOnce(&Ranking) -
 fn detailed(store: &Store, Cell { name, key_type, .. }: &Cell) -> String {
     let page = paging::read_first(store, name, *key_type, PREVIEW_MAX_BYTES);
     let value = page.json.filter(|json| page.next.is_none() && json.len() <= PREVIEW_MAX_BYTES);
-    let mut item = item(name, *key_type, value.as_deref(), types::expires_at(store, name, *key_type));
+    let mut item = item(name, *key_type, value, types::expires_at(store, name, *key_type));
     let cells: usize = store.cells_of_key(name, *key_type).map(|(_, found)| store.bytes_of_cell(found)).sum();
     let bytes = name_bytes(name) + cells;
     item.insert_str(item.len() - 1, &format!(r#","bytes":{bytes}"#));
@@ -155,7 +155,7 @@ fn detailed(store: &Store, Cell { name, key_type, .. }: &Cell) -> String {
 /// Renders a key and its value, if any, as JSON. Returns `None` if the value is too large.
 fn read(store: &Store, name: &str, data_type: DataType, max_bytes: usize) -> Option<String> {
     let page = paging::read_first(store, name, data_type, max_bytes);
-    page.next.is_none().then(|| item(name, data_type, page.json.as_deref(), types::expires_at(store, name, data_type)))
+    page.next.is_none().then(|| item(name, data_type, page.json, types::expires_at(store, name, data_type)))
 }
 
 /// Renders a key for a listing. An oversized value is replaced by `"too_large":true`, so that it

@@ -20,6 +20,8 @@ use crate::views::View;
 
 /// Maximum total size of the values in one response, in bytes.
 pub const RESPONSE_MAX_BYTES: usize = 4 << 20;
+/// The size of a key's JSON object without its name and value, at most.
+const ITEM_BYTES: usize = 80;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiResponse {
@@ -42,8 +44,8 @@ impl From<RequestError> for ApiResponse {
 impl ApiResponse {
     /// Builds the response for one key from its JSON `value`. If `value` is `None`, the type's
     /// empty value is used.
-    pub fn value(name: &str, data_type: DataType, value: Option<&str>, expires_at: Option<Timestamp>) -> Self {
-        let value = value.unwrap_or_else(|| empty_value(data_type));
+    pub fn value(name: &str, data_type: DataType, value: Option<String>, expires_at: Option<Timestamp>) -> Self {
+        let value = value.unwrap_or_else(|| empty_value(data_type).to_owned());
         Self::json(200, item(name, data_type, Some(value), expires_at).into_bytes())
     }
 
@@ -207,17 +209,21 @@ impl ApiResponse {
 }
 
 /// Renders a key as a JSON object, with its value and expiry time if present.
-pub fn item(name: &str, data_type: DataType, value: Option<&str>, expires_at: Option<Timestamp>) -> String {
+pub fn item(name: &str, data_type: DataType, value: Option<String>, expires_at: Option<Timestamp>) -> String {
     // Avoid `format!` and reallocation, since this runs for the response to every write.
-    let mut item = String::with_capacity(name.len() + value.map_or(0, str::len) + 48);
+    let capacity = name.len() + ITEM_BYTES;
+    let mut item = String::with_capacity(capacity);
     item.push_str("{\"key\":");
     json::push_text(&mut item, name);
     item.push_str(",\"type\":\"");
     item.push_str(data_type.name());
     item.push('"');
-    if let Some(value) = value {
+    if let Some(mut value) = value {
         item.push_str(",\"value\":");
-        item.push_str(value);
+        // A value can have megabytes, and WebAssembly memory never shrinks, so its buffer is reused.
+        value.reserve_exact(capacity);
+        value.insert_str(0, &item);
+        item = value;
     }
     if let Some(at) = expires_at {
         write!(item, ",\"expires_at\":{}", at.0).expect("writing to a String cannot fail");
@@ -257,7 +263,7 @@ mod tests {
 
     #[test]
     fn value_response_includes_key_and_type() {
-        let response = ApiResponse::value("a/b", DataType::OrSet, Some("[1,{\"x\":null}]"), None);
+        let response = ApiResponse::value("a/b", DataType::OrSet, Some("[1,{\"x\":null}]".into()), None);
         assert_eq!(response.status, 200);
         assert_eq!(response.body, br#"{"key":"a/b","type":"orset","value":[1,{"x":null}]}"#);
         assert_eq!(headers(&response), [JSON]);
@@ -580,7 +586,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_key_and_value_render_as_valid_json(name in any::<String>(), text in any::<String>()) {
-            let response = ApiResponse::value(&name, DataType::LwwRegister, Some(&Value::from(&*text).to_string()), None);
+            let response = ApiResponse::value(&name, DataType::LwwRegister, Some(Value::from(&*text).to_string()), None);
             prop_assert_eq!(body(&response), json!({"key": name, "type": "lwwregister", "value": text}));
         }
 

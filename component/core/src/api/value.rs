@@ -93,13 +93,15 @@ impl ApiResponse {
     fn with_member(mut self, name: &str, json: Option<String>) -> Self {
         if let Some(json) = json {
             self.body.pop();
-            self.body.extend(format!(r#","{name}":{json}}}"#).bytes());
+            let member = format!(r#","{name}":{json}}}"#);
+            self.body.reserve_exact(member.len());
+            self.body.extend(member.bytes());
         }
         self
     }
 
     fn page(store: &Store, name: &str, data_type: DataType, page: ValuePage) -> Self {
-        Self::value(name, data_type, page.json.as_deref(), types::expires_at(store, name, data_type))
+        Self::value(name, data_type, page.json, types::expires_at(store, name, data_type))
             .with_member("ttls", page.ttls.map(|ttls| format!("[{ttls}]")))
             .with_member("next", page.next.map(|next| format!(r#""{}""#, cursor::to_text(&next))))
     }

@@ -84,14 +84,14 @@ impl Replica {
                         (shared.context, has_written) = (token, true);
                     }
                     after = frame.or(after);
-                    results.push(&response);
+                    results.push(response);
                 }
                 Err(error) => {
                     let is_missing = matches!(error, RequestError::NoSuchKey | RequestError::KeyHasOtherType(_));
                     if group.kind.has_writes() && !is_missing {
                         deferred.0.extend(group.kind.parse_call(request).iter().flat_map(keys_of));
                     }
-                    results.push(&ApiResponse::error(&error));
+                    results.push(ApiResponse::error(&error));
                 }
             }
         }
