@@ -160,7 +160,7 @@ impl GroupResults {
         ApiResponse::json(200, self.body)
     }
 
-    /// A body can have megabytes, and WebAssembly memory never shrinks, so the larger buffer is kept.
+    /// WebAssembly memory never shrinks, so this keeps the larger of the two buffers.
     fn append_body(&mut self, mut body: Vec<u8>) {
         if body.len() <= self.body.capacity() {
             return self.append(&[&body]);

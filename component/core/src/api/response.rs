@@ -210,7 +210,7 @@ impl ApiResponse {
 
 /// Renders a key as a JSON object, with its value and expiry time if present.
 pub fn item(name: &str, data_type: DataType, value: Option<String>, expires_at: Option<Timestamp>) -> String {
-    // Avoid `format!` and reallocation, since this runs for the response to every write.
+    // Avoid `format!`, since this runs for the response to every write.
     let capacity = name.len() + ITEM_BYTES;
     let mut item = String::with_capacity(capacity);
     item.push_str("{\"key\":");
@@ -220,7 +220,7 @@ pub fn item(name: &str, data_type: DataType, value: Option<String>, expires_at: 
     item.push('"');
     if let Some(mut value) = value {
         item.push_str(",\"value\":");
-        // A value can have megabytes, and WebAssembly memory never shrinks, so its buffer is reused.
+        // WebAssembly memory never shrinks, so reuse the value's buffer, which can have megabytes.
         value.reserve_exact(capacity);
         value.insert_str(0, &item);
         item = value;
