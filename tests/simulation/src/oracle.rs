@@ -407,22 +407,14 @@ impl SimOracle {
             None => WriterId(0),
         };
         let first = node_model.view.max_seq(writer) + 1;
-        let transaction = |stamp: u64| -> Result<ModelTransaction<'_>> {
-            let mut transaction = ModelTransaction::new(&node_model.view, writer, first, stamp)
-                .with_restart_markers(&self.history.with_total, &self.history.markers);
-            for operation in operations {
-                ensure!(transaction.perform(operation).is_ok(), "{operation:?} should have been rejected");
-            }
-            transaction.end();
-            Ok(transaction)
-        };
+        let next = Dot { writer, seq: Seq(first) };
+        let transaction = |stamp: u64| model_write(&node_model.view, &self.history, next, stamp, operations);
         // The model cannot predict the write's timestamp, so read it from the store and validate it
         // below.
         let stamp = stamp_of(call.store, writer, first..transaction(UNKNOWN_STAMP)?.next());
         let done = transaction(stamp.unwrap_or(UNKNOWN_STAMP))?;
         let (mut seqs, puts, drops) = (first..done.next(), done.puts, done.drops);
         let found: BTreeSet<Dot> = operations.iter().flat_map(|it| it.found_values(&node_model.view)).collect();
-        let next = Dot { writer, seq: Seq(first) };
         if seqs.is_empty() && !found.is_empty() && call.store.has_seen(next) && !call.store.is_live(next) {
             // Like a removal, passing values on consumes a dot.
             seqs.end += 1;
@@ -785,6 +777,23 @@ fn is_all_in(chunk: &Chunk, store: &Store) -> bool {
         let is_live = part.entries.iter().any(|entry| entry.seq == dot.seq.0);
         store.has_seen(dot) && (is_live || store.live(dot.writer).all(|seq| seq != dot.seq.0))
     })
+}
+
+/// Performs `operations` on `view` with the dots from `first` on. Fails if one must be rejected.
+fn model_write<'v>(
+    view: &'v ExpectedState,
+    history: &'v WriteHistory,
+    first: Dot,
+    stamp: u64,
+    operations: &[SimOperation],
+) -> Result<ModelTransaction<'v>> {
+    let mut transaction = ModelTransaction::new(view, first.writer, first.seq.0, stamp)
+        .with_restart_markers(&history.with_total, &history.markers);
+    for operation in operations {
+        ensure!(transaction.perform(operation).is_ok(), "{operation:?} should have been rejected");
+    }
+    transaction.end();
+    Ok(transaction)
 }
 
 /// Returns the timestamp of the register entries that a request wrote, if any is still live. All

@@ -10,10 +10,10 @@ use dayfly_core::payload::baseline::Baseline;
 use dayfly_core::payload::deleted_totals;
 use dayfly_core::store::{EntryRef, Store};
 
-use super::{ObservedCall, SimOracle};
+use super::{ObservedCall, SimOracle, model_write};
 use crate::history::RecordedWrite;
 use crate::model::ModelEntry;
-use crate::types::{EntryContent, ModelTransaction, SimOperation, UNKNOWN_STAMP};
+use crate::types::{EntryContent, SimOperation, UNKNOWN_STAMP};
 
 impl SimOracle {
     /// Records the entries that a node wrote at the end of the call.
@@ -47,14 +47,11 @@ impl SimOracle {
     /// Returns whether `operations` remove entries, and leave one of the dots from `first` on
     /// unexplained. They have then removed a baseline of the same call.
     fn has_removed_new_baseline(&self, call: ObservedCall<'_>, first: Dot, operations: &[SimOperation]) -> bool {
-        let mut transaction =
-            ModelTransaction::new(&self.nodes[call.node].view, first.writer, first.seq.0, UNKNOWN_STAMP)
-                .with_restart_markers(&self.history.with_total, &self.history.markers);
-        let is_valid = operations.iter().all(|operation| transaction.perform(operation).is_ok());
-        transaction.end();
+        let view = &self.nodes[call.node].view;
+        let Ok(transaction) = model_write(view, &self.history, first, UNKNOWN_STAMP, operations) else { return false };
         let unrecorded = self.unrecorded_dots(call, first.writer);
         let others = unrecorded.iter().filter(|dot| !is_correction(call.store, **dot)).count() as u64;
-        is_valid && !transaction.drops.is_empty() && first.seq.0 + others > transaction.next()
+        !transaction.drops.is_empty() && first.seq.0 + others > transaction.next()
     }
 
     fn writer_of_call(&self, ObservedCall { node, store, .. }: ObservedCall<'_>) -> Option<WriterId> {
