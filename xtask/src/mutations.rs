@@ -1,11 +1,15 @@
-//! Mutation testing: applies each bug in `tests/mutations/` to a copy of the core, one at a time,
+//! Mutation testing: activates each bug in `tests/mutations/` in a copy of the core, one at a time,
 //! and checks that a test fails.
 //!
 //! A `NAME.mutation` file contains a description, a `file:` path relative to `component/core/src`,
-//! a search text that must occur exactly once, and its replacement.
+//! a search text that must occur exactly once and inside a function, and its replacement.
 
+mod schema;
+
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -56,12 +60,12 @@ enum MutationOutcome {
 /// simulation tests whose name contains it are run.
 pub fn check(workspace: &Workspace, filters: &[String], simulated: Option<&str>) -> Result<()> {
     let mut mutations = read_all(&workspace.root.join(DIRECTORY))?;
+    let scratch = MutationWorkspace::prepare(workspace, &mutations)?;
     mutations.retain(|mutation| filters.is_empty() || filters.iter().any(|filter| mutation.name.contains(filter)));
     ensure!(!mutations.is_empty(), "no mutation matches the filters");
-    let scratch = MutationWorkspace::prepare(workspace)?;
     let started = Instant::now();
     let selected: Vec<&str> = simulated.into_iter().collect();
-    match scratch.test(&selected)? {
+    match scratch.test(None, &selected)? {
         MutationOutcome::Survived => println!("baseline: all tests pass ({:.0} s)", started.elapsed().as_secs_f64()),
         MutationOutcome::Detected(tests) => bail!("these tests fail without any mutation: {}", tests.join(", ")),
         MutationOutcome::Hung => bail!("the tests time out without any mutation"),
@@ -69,13 +73,10 @@ pub fn check(workspace: &Workspace, filters: &[String], simulated: Option<&str>)
     let mut failures = Vec::new();
     for mutation in &mutations {
         let started = Instant::now();
-        let outcome = scratch.write(mutation, |source| mutation.apply(&source)).and_then(|()| {
-            match scratch.test(&mutation.likely_tests(&selected))? {
-                MutationOutcome::Survived if selected.is_empty() => scratch.test(&[]),
-                outcome => Ok(outcome),
-            }
-        });
-        scratch.write(mutation, Ok)?;
+        let outcome = match scratch.test(Some(mutation), &mutation.likely_tests(&selected)) {
+            Ok(MutationOutcome::Survived) if selected.is_empty() => scratch.test(Some(mutation), &[]),
+            outcome => outcome,
+        };
         let time = format!("{:.0} s", started.elapsed().as_secs_f64());
         match outcome {
             Ok(MutationOutcome::Detected(tests)) => {
@@ -105,7 +106,7 @@ pub fn outdated(root: &Path) -> Result<Vec<String>> {
     for mutation in mutations {
         let source = fs::read_to_string(root.join(CORE).join(&mutation.file));
         let source = source.with_context(|| format!("cannot read {}", mutation.file.display()));
-        if let Err(error) = source.and_then(|source| mutation.apply(&source)) {
+        if let Err(error) = source.and_then(|source| schema::apply(&source, &[&mutation])) {
             outdated.push(format!("{}: {error:#}", mutation.name));
         }
     }
@@ -161,14 +162,14 @@ impl SourceMutation {
         words.map(|word| word.get(..STEM_LETTERS).unwrap_or(word)).collect()
     }
 
-    fn apply(&self, source: &str) -> Result<String> {
-        let found = source.matches(&self.search).count();
-        ensure!(
-            found == 1,
-            "the mutation does not apply: its search text occurs {found} times in {}",
-            self.file.display()
-        );
-        Ok(source.replacen(&self.search, &self.replace, 1))
+    /// Returns the byte range of the search text.
+    fn locate(&self, source: &str) -> Result<Range<usize>> {
+        let found: Vec<usize> = source.match_indices(&self.search).map(|(at, _)| at).collect();
+        let [start] = found[..] else {
+            let (count, file) = (found.len(), self.file.display());
+            bail!("the mutation does not apply: its search text occurs {count} times in {file}")
+        };
+        Ok(start..start + self.search.len())
     }
 }
 
@@ -176,8 +177,6 @@ impl SourceMutation {
 /// quickly.
 struct MutationWorkspace {
     directory: PathBuf,
-    /// An unchanged copy of the core, so that the real one can be edited during a run.
-    core: PathBuf,
     cargo: OsString,
 }
 
@@ -194,7 +193,7 @@ const MEMBERS: [&str; 8] = [
 ];
 
 impl MutationWorkspace {
-    fn prepare(workspace: &Workspace) -> Result<Self> {
+    fn prepare(workspace: &Workspace, mutations: &[SourceMutation]) -> Result<Self> {
         let directory = workspace.target.join("mutations");
         for old in ["component", "crates", "tests"] {
             workspace.cleared(directory.join(old))?;
@@ -211,25 +210,16 @@ impl MutationWorkspace {
             }
         }
         copy(&workspace.root.join("tests/fixtures"), &directory.join("tests/fixtures"))?;
-        let core = workspace.cleared(directory.join("original"))?;
-        copy(&workspace.root.join(CORE), &core)?;
-        let cargo = workspace.cargo().get_program().to_owned();
-        Ok(Self { directory, core, cargo })
-    }
-
-    /// Overwrites the scratch copy of the mutation's file with `change` applied to the original
-    /// source.
-    fn write(&self, mutation: &SourceMutation, change: impl FnOnce(String) -> Result<String>) -> Result<()> {
-        let source = change(fs::read_to_string(self.core.join(&mutation.file))?)?;
-        Ok(fs::write(self.directory.join(CORE).join(&mutation.file), source)?)
+        plant(&directory.join(CORE), mutations)?;
+        Ok(Self { directory, cargo: workspace.cargo().get_program().to_owned() })
     }
 
     /// Runs the simulation tests that match a filter. Without filters, runs all of them and, if
     /// they pass, the core's tests.
-    fn test(&self, filters: &[&str]) -> Result<MutationOutcome> {
+    fn test(&self, mutation: Option<&SourceMutation>, filters: &[&str]) -> Result<MutationOutcome> {
         for package in std::iter::once("dayfly-simulation").chain(filters.is_empty().then_some("dayfly-core")) {
             for program in self.build(package)? {
-                match run(&program, filters, &self.directory.join("tests/simulation"))? {
+                match run(&program, mutation, filters, &self.directory.join("tests/simulation"))? {
                     MutationOutcome::Survived => {}
                     found => return Ok(found),
                 }
@@ -256,12 +246,29 @@ impl MutationWorkspace {
     }
 }
 
-fn run(program: &Path, filters: &[&str], directory: &Path) -> Result<MutationOutcome> {
+/// Adds all `mutations` to the copy of the core's sources in `core`.
+fn plant(core: &Path, mutations: &[SourceMutation]) -> Result<()> {
+    let files: BTreeSet<&PathBuf> = mutations.iter().map(|mutation| &mutation.file).collect();
+    for file in files {
+        let own: Vec<&SourceMutation> = mutations.iter().filter(|mutation| mutation.file == *file).collect();
+        let path = core.join(file);
+        fs::write(&path, schema::apply(&fs::read_to_string(&path)?, &own)?)?;
+    }
+    Ok(())
+}
+
+fn run(
+    program: &Path,
+    mutation: Option<&SourceMutation>,
+    filters: &[&str],
+    directory: &Path,
+) -> Result<MutationOutcome> {
     let log = program.with_extension("log");
     let mut test = Command::new("sh");
     test.args(["-c", &format!(r#"ulimit -c 0 && ulimit -S -t {CPU_SECONDS_MAX} && exec "$0" "$@""#)]).arg(program);
     test.args(filters).current_dir(directory).env("CARGO_MANIFEST_DIR", directory).env("DAYFLY_SEEDS", SEEDS);
     test.args(NOT_DETECTING.iter().flat_map(|name| ["--skip", name]));
+    test.env(schema::VARIABLE, mutation.map_or("", |mutation| &mutation.name));
     test.env_remove("RUST_BACKTRACE").env_remove("DAYFLY_BLESS");
     test.stdout(fs::File::create(&log)?).stderr(Stdio::null());
     let failed = || failed_tests(&fs::read_to_string(&log).unwrap_or_default());
@@ -315,12 +322,12 @@ mod tests {
     const TEXT: &str = "Why.\nfile: a.rs\n--- search\none\n  two\n--- replace\nthree\n---\n";
 
     #[test]
-    fn a_mutation_is_read_and_applied() {
+    fn a_mutation_is_read_and_located() {
         let mutation = SourceMutation::parse("name", TEXT).expect("valid mutation");
         assert_eq!((mutation.description.as_str(), mutation.search.as_str()), ("Why.", "one\n  two"));
-        assert_eq!(mutation.apply("x\none\n  two\ny").expect("the mutation applies"), "x\nthree\ny");
-        assert!(mutation.apply("one\n two").is_err(), "the search text is missing");
-        assert!(mutation.apply("one\n  two one\n  two").is_err(), "the search text occurs twice");
+        assert_eq!(mutation.locate("x\none\n  two\ny").expect("the mutation applies"), 2..11);
+        assert!(mutation.locate("one\n two").is_err(), "the search text is missing");
+        assert!(mutation.locate("one\n  two one\n  two").is_err(), "the search text occurs twice");
     }
 
     #[test]
@@ -335,7 +342,7 @@ mod tests {
         [DIRECTORY, CORE].iter().try_for_each(|directory| fs::create_dir_all(root.join(directory)))?;
         fs::write(root.join(DIRECTORY).join("name.mutation"), TEXT)?;
         assert_eq!(outdated(&root)?.len(), 1, "the file is missing");
-        fs::write(root.join(CORE).join("a.rs"), "one\n  two")?;
+        fs::write(root.join(CORE).join("a.rs"), "\nfn f() {\none\n  two\n}")?;
         assert_eq!(outdated(&root)?.len(), 0);
         fs::write(root.join(CORE).join("a.rs"), "one two")?;
         assert!(outdated(&root)?[0].starts_with("name: the mutation does not apply"));
