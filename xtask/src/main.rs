@@ -140,10 +140,6 @@ enum XtaskCommand {
     Mutations {
         /// Apply only mutations whose name contains one of these strings.
         filters: Vec<String>,
-        /// Run only the simulation tests whose name contains this text, and skip the core's tests.
-        /// Much faster.
-        #[arg(long, value_name = "FILTER")]
-        simulation: Option<String>,
     },
     /// Run the simulations that check TTLs with 67,000 seeds. Do this after any change to a TTL
     /// rule.
@@ -328,9 +324,7 @@ fn run(XtaskArgs { task }: XtaskArgs) -> Result<ExitCode> {
             build_program()?;
             install::test(&workspace, &build_component()?)?;
         }
-        XtaskCommand::Mutations { filters, simulation } => {
-            mutations::check(&workspace, &filters, simulation.as_deref())?
-        }
+        XtaskCommand::Mutations { filters } => mutations::check(&workspace, &filters)?,
         XtaskCommand::Gate(args) => args.run(&workspace)?,
         XtaskCommand::Upgrade { commits } => upgrade::test(&workspace, &commits)?,
         XtaskCommand::Store { name, like } => stored::make(&workspace, &name, &like)?,

@@ -1,13 +1,14 @@
 //! Mutation testing: activates each bug in `tests/mutations/` in a copy of the core, one at a time,
 //! and checks that a test fails.
 //!
-//! A `NAME.mutation` file contains a description, a `file:` path relative to `component/core/src`,
-//! a search text that must occur exactly once and inside a function, and its replacement.
+//! A `NAME.mutation` file contains a description, a `test:` that detects it, a `file:` path
+//! relative to `component/core/src`, a search text, and its replacement. The search text must occur
+//! exactly once, inside a function.
 
 mod schema;
 
-use std::collections::BTreeSet;
-use std::ffi::{OsStr, OsString};
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::command;
-use crate::os;
 use crate::workspace::Workspace;
 
 /// Number of simulation seeds per mutation: enough to detect every mutation while keeping the run
@@ -26,15 +26,11 @@ const SEEDS: &str = "100";
 /// The CPU time after which a test binary counts as hung, which detects the mutation. A limit in
 /// real time would let a busy machine hide a survivor.
 const CPU_SECONDS_MAX: u32 = 600;
-/// The signal that ends a process at its limit of CPU time.
-const SIGXCPU: i32 = 24;
 /// The real time after which the run fails.
 const LIMIT: Duration = Duration::from_secs(7_200);
 
 /// Parts of the names of tests that fail whenever a seed takes another course, even a correct one.
 const NOT_DETECTING: [&str; 1] = ["workload_reaches_every_situation"];
-
-const STEM_LETTERS: usize = 5;
 
 const DIRECTORY: &str = "tests/mutations";
 const CORE: &str = "component/core/src";
@@ -43,6 +39,8 @@ const CORE: &str = "component/core/src";
 struct SourceMutation {
     name: String,
     description: String,
+    /// The full name of the test to run first. The others run only if it passes.
+    test: String,
     /// The file to mutate, relative to `component/core/src`.
     file: PathBuf,
     search: String,
@@ -51,38 +49,30 @@ struct SourceMutation {
 
 enum MutationOutcome {
     Detected(Vec<String>),
-    Hung,
+    /// A test binary crashed, or exceeded its CPU time.
+    Aborted,
     Survived,
 }
 
 /// Tests each mutation whose name contains one of `filters`, or all if there are no filters. Fails
-/// if a mutation survives, does not compile or does not apply. If `simulated` is set, only the
-/// simulation tests whose name contains it are run.
-pub fn check(workspace: &Workspace, filters: &[String], simulated: Option<&str>) -> Result<()> {
-    let mut mutations = read_all(&workspace.root.join(DIRECTORY))?;
-    let scratch = MutationWorkspace::prepare(workspace, &mutations)?;
-    mutations.retain(|mutation| filters.is_empty() || filters.iter().any(|filter| mutation.name.contains(filter)));
+/// if a mutation survives, does not compile or does not apply.
+pub fn check(workspace: &Workspace, filters: &[String]) -> Result<()> {
+    let all = read_all(&workspace.root.join(DIRECTORY))?;
+    let is_selected =
+        |it: &&SourceMutation| filters.is_empty() || filters.iter().any(|filter| it.name.contains(filter));
+    let mutations: Vec<&SourceMutation> = all.iter().filter(is_selected).collect();
     ensure!(!mutations.is_empty(), "no mutation matches the filters");
-    let started = Instant::now();
-    let selected: Vec<&str> = simulated.into_iter().collect();
-    match scratch.test(None, &selected)? {
-        MutationOutcome::Survived => println!("baseline: all tests pass ({:.0} s)", started.elapsed().as_secs_f64()),
-        MutationOutcome::Detected(tests) => bail!("these tests fail without any mutation: {}", tests.join(", ")),
-        MutationOutcome::Hung => bail!("the tests time out without any mutation"),
-    }
+    let scratch = MutationWorkspace::build(workspace, &all)?;
     let mut failures = Vec::new();
     for mutation in &mutations {
         let started = Instant::now();
-        let outcome = match scratch.test(Some(mutation), &mutation.likely_tests(&selected)) {
-            Ok(MutationOutcome::Survived) if selected.is_empty() => scratch.test(Some(mutation), &[]),
-            outcome => outcome,
-        };
+        let outcome = scratch.judge(mutation);
         let time = format!("{:.0} s", started.elapsed().as_secs_f64());
         match outcome {
             Ok(MutationOutcome::Detected(tests)) => {
                 println!("{}: detected by {} ({time})", mutation.name, summarize(&tests))
             }
-            Ok(MutationOutcome::Hung) => println!("{}: detected by a timeout ({time})", mutation.name),
+            Ok(MutationOutcome::Aborted) => println!("{}: detected by a crash or a timeout ({time})", mutation.name),
             Ok(MutationOutcome::Survived) => {
                 println!("{}: SURVIVED ({time}): {}", mutation.name, mutation.description);
                 failures.push(format!("{} survived", mutation.name));
@@ -133,33 +123,24 @@ fn read_all(directory: &Path) -> Result<Vec<SourceMutation>> {
 
 impl SourceMutation {
     fn parse(name: &str, text: &str) -> Result<Self> {
-        let parts = text.split_once("\nfile: ").and_then(|(description, rest)| {
+        let parts = text.split_once("\ntest: ").and_then(|(description, rest)| {
+            let (test, rest) = rest.split_once("\nfile: ")?;
             let (file, rest) = rest.split_once("\n--- search\n")?;
             let (search, rest) = rest.split_once("\n--- replace\n")?;
-            Some((description, file, search, rest.strip_suffix("\n---\n")?))
+            Some((description, test, file, search, rest.strip_suffix("\n---\n")?))
         });
-        let (description, file, search, replace) =
-            parts.context("expected a description, `file: …`, `--- search`, text, `--- replace`, text, `---`")?;
+        let (description, test, file, search, replace) = parts
+            .context("expected a description, `test: …`, `file: …`, `--- search`, text, `--- replace`, text, `---`")?;
         ensure!(!search.trim().is_empty(), "the search text is empty");
         ensure!(search != replace, "the replacement equals the search text");
         Ok(Self {
             name: name.into(),
             description: description.into(),
+            test: test.into(),
             file: file.into(),
             search: search.into(),
             replace: replace.into(),
         })
-    }
-
-    /// Returns the filters of the tests to run first: the `selected` ones, or else those that share
-    /// a word stem with the mutation's name or file. That saves most of the slow simulations.
-    fn likely_tests<'a>(&'a self, selected: &[&'a str]) -> Vec<&'a str> {
-        if !selected.is_empty() {
-            return selected.to_vec();
-        }
-        let file = self.file.file_stem().and_then(OsStr::to_str);
-        let words = self.name.split('-').take(1).chain(file);
-        words.map(|word| word.get(..STEM_LETTERS).unwrap_or(word)).collect()
     }
 
     /// Returns the byte range of the search text.
@@ -177,7 +158,8 @@ impl SourceMutation {
 /// quickly.
 struct MutationWorkspace {
     directory: PathBuf,
-    cargo: OsString,
+    /// The test binaries of the core and the simulation.
+    programs: Vec<PathBuf>,
 }
 
 /// The members of the scratch workspace.
@@ -193,80 +175,87 @@ const MEMBERS: [&str; 8] = [
 ];
 
 impl MutationWorkspace {
-    fn prepare(workspace: &Workspace, mutations: &[SourceMutation]) -> Result<Self> {
+    fn build(workspace: &Workspace, mutations: &[SourceMutation]) -> Result<Self> {
         let directory = workspace.target.join("mutations");
-        for old in ["component", "crates", "tests"] {
-            workspace.cleared(directory.join(old))?;
-        }
         fs::create_dir_all(&directory)?;
         let manifest = fs::read_to_string(workspace.root.join("Cargo.toml"))?;
         fs::write(directory.join("Cargo.toml"), scratch_manifest(&manifest)?)?;
         fs::copy(workspace.root.join("Cargo.lock"), directory.join("Cargo.lock"))?;
-        let parts = ["Cargo.toml", "src", "tests"];
-        for part in MEMBERS.iter().flat_map(|member| parts.map(|part| format!("{member}/{part}"))) {
-            let source = workspace.root.join(&part);
-            if source.exists() {
-                copy(&source, &directory.join(&part))?;
-            }
+        let planted = plant(&workspace.root.join(CORE), mutations)?;
+        let parts = MEMBERS.iter().flat_map(|member| ["Cargo.toml", "src", "tests"].map(|it| format!("{member}/{it}")));
+        for part in parts.chain(["tests/fixtures".to_owned()]).filter(|part| workspace.root.join(part).exists()) {
+            copy(&workspace.root.join(&part), &directory.join(&part), &planted)?;
         }
-        copy(&workspace.root.join("tests/fixtures"), &directory.join("tests/fixtures"))?;
-        plant(&directory.join(CORE), mutations)?;
-        Ok(Self { directory, cargo: workspace.cargo().get_program().to_owned() })
+        let programs = ["dayfly-core", "dayfly-simulation"].map(|it| build_tests(workspace, &directory, it));
+        Ok(Self { programs: programs.into_iter().collect::<Result<Vec<_>>>()?.concat(), directory })
     }
 
-    /// Runs the simulation tests that match a filter. Without filters, runs all of them and, if
-    /// they pass, the core's tests.
-    fn test(&self, mutation: Option<&SourceMutation>, filters: &[&str]) -> Result<MutationOutcome> {
-        for package in std::iter::once("dayfly-simulation").chain(filters.is_empty().then_some("dayfly-core")) {
-            for program in self.build(package)? {
-                match run(&program, mutation, filters, &self.directory.join("tests/simulation"))? {
-                    MutationOutcome::Survived => {}
-                    found => return Ok(found),
-                }
+    /// Looks for tests that fail with the mutation, and checks that they pass without it.
+    fn judge(&self, mutation: &SourceMutation) -> Result<MutationOutcome> {
+        let mut tests = vec![mutation.test.clone()];
+        let mut outcome = self.test(Some(mutation), &tests)?;
+        if matches!(outcome, MutationOutcome::Survived) {
+            (outcome, tests) = (self.test(Some(mutation), &[])?, Vec::new());
+        }
+        let is_sound = match &outcome {
+            MutationOutcome::Survived => true,
+            MutationOutcome::Detected(failed) => matches!(self.test(None, failed)?, MutationOutcome::Survived),
+            MutationOutcome::Aborted => matches!(self.test(None, &tests)?, MutationOutcome::Survived),
+        };
+        ensure!(is_sound, "the tests fail without the mutation too");
+        Ok(outcome)
+    }
+
+    /// Runs the named tests, or all, until one fails.
+    fn test(&self, mutation: Option<&SourceMutation>, tests: &[String]) -> Result<MutationOutcome> {
+        for program in &self.programs {
+            match run(program, mutation, tests, &self.directory.join("tests/simulation"))? {
+                MutationOutcome::Survived => {}
+                found => return Ok(found),
             }
         }
         Ok(MutationOutcome::Survived)
     }
-
-    /// Builds the test binaries of a package and returns their paths.
-    fn build(&self, package: &str) -> Result<Vec<PathBuf>> {
-        let mut build = Command::new(&self.cargo);
-        build.current_dir(&self.directory).env("CARGO_TARGET_DIR", self.directory.join("target"));
-        build.args(["test", "--no-run", "--color", "never", "--package", package]);
-        let output = build.stdin(Stdio::null()).output().context("cannot run cargo")?;
-        let text = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "the build failed:\n{text}");
-        let named = |line: &str| {
-            let (_, path) = line.trim().strip_prefix("Executable ")?.rsplit_once('(')?;
-            path.strip_suffix(')').map(|path| self.directory.join(path))
-        };
-        let programs: Vec<PathBuf> = text.lines().filter_map(named).collect();
-        ensure!(!programs.is_empty(), "cargo listed no test binaries:\n{text}");
-        Ok(programs)
-    }
 }
 
-/// Adds all `mutations` to the copy of the core's sources in `core`.
-fn plant(core: &Path, mutations: &[SourceMutation]) -> Result<()> {
-    let files: BTreeSet<&PathBuf> = mutations.iter().map(|mutation| &mutation.file).collect();
-    for file in files {
-        let own: Vec<&SourceMutation> = mutations.iter().filter(|mutation| mutation.file == *file).collect();
-        let path = core.join(file);
-        fs::write(&path, schema::apply(&fs::read_to_string(&path)?, &own)?)?;
+/// Builds the test binaries of a package in the scratch `directory`, and returns their paths.
+fn build_tests(workspace: &Workspace, directory: &Path, package: &str) -> Result<Vec<PathBuf>> {
+    let mut build = Command::new(workspace.cargo().get_program());
+    build.current_dir(directory).env("CARGO_TARGET_DIR", directory.join("target"));
+    build.args(["test", "--no-run", "--color", "never", "--package", package]);
+    let output = build.stdin(Stdio::null()).output().context("cannot run cargo")?;
+    let text = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "the build failed:\n{text}");
+    let named = |line: &str| {
+        let (_, path) = line.trim().strip_prefix("Executable ")?.rsplit_once('(')?;
+        path.strip_suffix(')').map(|path| directory.join(path))
+    };
+    let programs: Vec<PathBuf> = text.lines().filter_map(named).collect();
+    ensure!(!programs.is_empty(), "cargo listed no test binaries:\n{text}");
+    Ok(programs)
+}
+
+/// Returns the text of each file with its mutations, by its canonical path.
+fn plant(core: &Path, mutations: &[SourceMutation]) -> Result<BTreeMap<PathBuf, String>> {
+    let mut by_file: BTreeMap<PathBuf, Vec<&SourceMutation>> = BTreeMap::new();
+    for mutation in mutations {
+        by_file.entry(core.join(&mutation.file).canonicalize()?).or_default().push(mutation);
     }
-    Ok(())
+    let apply = |(path, own): (PathBuf, Vec<_>)| Ok((path.clone(), schema::apply(&fs::read_to_string(path)?, &own)?));
+    by_file.into_iter().map(apply).collect()
 }
 
 fn run(
     program: &Path,
     mutation: Option<&SourceMutation>,
-    filters: &[&str],
+    tests: &[String],
     directory: &Path,
 ) -> Result<MutationOutcome> {
     let log = program.with_extension("log");
     let mut test = Command::new("sh");
     test.args(["-c", &format!(r#"ulimit -c 0 && ulimit -S -t {CPU_SECONDS_MAX} && exec "$0" "$@""#)]).arg(program);
-    test.args(filters).current_dir(directory).env("CARGO_MANIFEST_DIR", directory).env("DAYFLY_SEEDS", SEEDS);
+    test.args(tests).args(tests.first().map(|_| "--exact"));
+    test.current_dir(directory).env("CARGO_MANIFEST_DIR", directory).env("DAYFLY_SEEDS", SEEDS);
     test.args(NOT_DETECTING.iter().flat_map(|name| ["--skip", name]));
     test.env(schema::VARIABLE, mutation.map_or("", |mutation| &mutation.name));
     test.env_remove("RUST_BACKTRACE").env_remove("DAYFLY_BLESS");
@@ -279,9 +268,8 @@ fn run(
         (Some(status), false) if status.success() => bail!("the test binary reported failures but exited successfully"),
         (_, false) => Ok(MutationOutcome::Detected(failed)),
         (None, true) => bail!("the tests did not end within {} s", LIMIT.as_secs()),
-        (Some(status), true) if os::terminating_signal(status) == Some(SIGXCPU) => Ok(MutationOutcome::Hung),
         (Some(status), true) if status.success() => Ok(MutationOutcome::Survived),
-        (Some(status), true) => Ok(MutationOutcome::Detected(vec![format!("a crash of the test binary ({status})")])),
+        (Some(_), true) => Ok(MutationOutcome::Aborted),
     }
 }
 
@@ -300,18 +288,25 @@ fn scratch_manifest(manifest: &str) -> Result<String> {
     Ok(manifest.to_string())
 }
 
-fn copy(from: &Path, to: &Path) -> Result<()> {
+/// Copies a file or directory, with the `planted` texts. Equal files are left alone, so that cargo
+/// does not build them again.
+fn copy(from: &Path, to: &Path, planted: &BTreeMap<PathBuf, String>) -> Result<()> {
     let context = || format!("cannot copy {}", from.display());
     if from.is_dir() {
-        fs::create_dir_all(to)?;
         for entry in fs::read_dir(from).with_context(context)? {
             let entry = entry?;
-            copy(&entry.path(), &to.join(entry.file_name()))?;
+            copy(&entry.path(), &to.join(entry.file_name()), planted)?;
         }
         return Ok(());
     }
-    fs::create_dir_all(to.parent().context("the destination has no parent directory")?)?;
-    fs::copy(from, to).with_context(context)?;
+    let bytes = match planted.get(&from.canonicalize()?) {
+        Some(text) => text.clone().into_bytes(),
+        None => fs::read(from).with_context(context)?,
+    };
+    if fs::read(to).ok().as_ref() != Some(&bytes) {
+        fs::create_dir_all(to.parent().context("the destination has no parent directory")?)?;
+        fs::write(to, bytes).with_context(context)?;
+    }
     Ok(())
 }
 
@@ -319,7 +314,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 mod tests {
     use super::*;
 
-    const TEXT: &str = "Why.\nfile: a.rs\n--- search\none\n  two\n--- replace\nthree\n---\n";
+    const TEXT: &str = "Why.\ntest: t\nfile: a.rs\n--- search\none\n  two\n--- replace\nthree\n---\n";
 
     #[test]
     fn a_mutation_is_read_and_located() {

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::Path;
-use std::process::{Command, ExitStatus};
+use std::process::Command;
 
 pub use imp::*;
 
@@ -15,7 +15,7 @@ pub fn executable(name: &str) -> String {
 mod imp {
     use std::fs::{self, Permissions};
     use std::os::unix::fs::PermissionsExt;
-    use std::os::unix::process::{CommandExt, ExitStatusExt};
+    use std::os::unix::process::CommandExt;
 
     use super::*;
 
@@ -35,10 +35,6 @@ mod imp {
 
     pub fn in_new_process_group(command: &mut Command) -> &mut Command {
         command.process_group(0)
-    }
-
-    pub fn terminating_signal(status: ExitStatus) -> Option<i32> {
-        status.signal()
     }
 }
 
@@ -63,9 +59,5 @@ mod imp {
 
     pub fn in_new_process_group(command: &mut Command) -> &mut Command {
         command
-    }
-
-    pub fn terminating_signal(_: ExitStatus) -> Option<i32> {
-        None
     }
 }

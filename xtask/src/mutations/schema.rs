@@ -82,7 +82,7 @@ mod tests {
         "\nconst A: u8 = 7;\nimpl B {\n    pub fn f(\n        a: u8,\n    ) -> u8 {\n        1 + 2\n    }\n}\n";
 
     fn mutation(name: &str, search: &str, replace: &str) -> SourceMutation {
-        let text = format!("Why.\nfile: a.rs\n--- search\n{search}\n--- replace\n{replace}\n---\n");
+        let text = format!("Why.\ntest: t\nfile: a.rs\n--- search\n{search}\n--- replace\n{replace}\n---\n");
         SourceMutation::parse(name, &text).expect("valid mutation")
     }
 
