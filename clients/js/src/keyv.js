@@ -20,14 +20,24 @@ import { confirmed, urgent } from "./calls/policy.js";
 const LARGE_VALUES_MAX = 32;
 /** The server's limit for one read. */
 const KEYS_MAX = 1000;
+/** How many batches of one call are sent at once. Each has its own deadline. */
+const BATCHES_AT_ONCE = 8;
 
 const deletion = (/** @type {string} */ key) => /** @type {const} */ ({ type: "lwwregister", key, delete: true });
+const namesOf = (/** @type {BatchChange[]} */ batch) => batch.map(({ key }) => key);
 
 /** An entry without a TTL does not count as small, since the room that it takes is never freed. */
 function isSmall(/** @type {BatchChange} */ operation) {
   return (
     Reflect.get(operation, "expiresIn") !== null && byteLength(Reflect.get(operation, "set") ?? 0) <= SMALL_BYTES_MAX
   );
+}
+
+/** Small entries are sent separately, since there may be room only for them. */
+function inBatchesBySize(/** @type {BatchChange[]} */ operations) {
+  if (operations.length === 1) return [operations];
+  const { small = [], large = [] } = Object.groupBy(operations, (it) => (isSmall(it) ? "small" : "large"));
+  return [...inBatches(small), ...inBatches(large)];
 }
 
 /** Keyv 5 sets the property `namespace`. Keyv 6 puts its namespace into the keys instead. */
@@ -118,7 +128,8 @@ export class KeyvDayfly {
     do {
       /** @type {import("../index.js").Page} */
       const { values, next } = await this.#db.page({ ...filter, after }, this.#read);
-      await this.#delete(values.map(({ key }) => key));
+      const deletions = values.map(({ key }) => deletion(key));
+      for (const batch of inBatches(deletions)) await this.#db.batch(batch, this.#write);
       after = next;
     } while (after);
   }
@@ -140,15 +151,36 @@ export class KeyvDayfly {
    */
   #inOrder(names, mode, task) {
     const claims = distinct([{ key: this.#scope(), mode: "entry" }, ...names.map((key) => ({ key, mode }))]);
-    const needsOneRequest = names.length <= (mode === READ ? LARGE_VALUES_MAX : 1);
-    return internals(this.#db).transport.inOrder(claims, this.#write, task, needsOneRequest);
+    return internals(this.#db).transport.inOrder(claims, this.#write, task, names.length <= KEYS_MAX);
   }
 
-  /** Returns the error of each entry, if it has one. */
+  /**
+   * Queues each batch as its own call, so that later calls can follow it in a group.
+   * @param {BatchChange[][]} batches
+   * @param {(batch: BatchChange[], turn: Turn) => Promise<unknown>} send
+   */
+  async #sendAll(batches, send) {
+    /** @type {Promise<unknown>[]} */
+    const calls = [];
+    for (const batch of batches) {
+      const earlier = calls.at(-BATCHES_AT_ONCE) ?? Promise.resolve();
+      calls.push(this.#inOrder(namesOf(batch), undefined, (turn) => earlier.then(() => send(batch, turn))));
+    }
+    await Promise.all(calls);
+  }
+
+  /** Returns the error of each entry that is too large or has no room. Any other error rejects. */
   async #setAll(/** @type {KeyvEntry[]} */ entries) {
     const names = entries.map(({ key }) => this.#name(key));
-    const byName = new Map(entries.map((entry, at) => [names[at], entry]));
-    const errors = await this.#inOrder(names, undefined, (turn) => this.#store(byName, turn));
+    const byName = new Map(entries.map((entry, at) => [names[at], this.#operation(names[at], entry)]));
+    /** @type {Map<string, Error>} */
+    const errors = new Map();
+    await this.#sendAll(inBatchesBySize([...byName.values()]), (batch, turn) =>
+      this.#store(batch, turn).catch((error) => {
+        if (!["payload_too_large", "store_full"].includes(error.code)) throw error;
+        for (const name of namesOf(batch)) errors.set(name, error);
+      }),
+    );
     return names.map((name) => errors.get(name));
   }
 
@@ -171,49 +203,44 @@ export class KeyvDayfly {
     return /** @type {(Stored | null | undefined)[]} */ (found);
   }
 
-  /** Returns the error of each entry that is too large or has no room. Any other error rejects. */
-  async #store(/** @type {Map<string, KeyvEntry>} */ entries, /** @type {Turn} */ turn) {
-    /** @type {Map<string, Error>} */
-    const errors = new Map();
-    const fail = (/** @type {string[]} */ names, /** @type {any} */ error) => {
-      if (!["payload_too_large", "store_full"].includes(error.code)) throw error;
-      for (const name of names) errors.set(name, error);
-      return [];
-    };
-    const packing = [...entries].map(([name, entry]) => this.#operation(name, entry).catch((it) => fail([name], it)));
-    const operations = (await Promise.all(packing)).flat();
-    // Small entries are sent separately, since there may be room only for them.
-    for (const areSmall of [true, false]) {
-      for (const batch of inBatches(operations.filter((it) => isSmall(it) === areSmall))) {
-        const names = batch.map(({ key }) => key);
-        await this.#eviction.write(batch, areSmall, turn).catch((error) => fail(names, error));
-      }
-    }
-    return errors;
+  /** An entry that needs compression is alone in its batch. */
+  async #store(/** @type {BatchChange[]} */ batch, /** @type {Turn} */ turn) {
+    const packed = batch.length === 1 ? [await this.#pack(batch[0])] : batch;
+    await this.#eviction.write(packed, isSmall(packed[0]), turn);
   }
 
   /** Returns whether each entry existed. */
   async #deleteAll(/** @type {string[]} */ keys) {
-    const names = keys.map((key) => this.#name(key));
+    const deletions = keys.map((key) => deletion(this.#name(key)));
     const existed = this.hasMany(keys);
     // The error of the deletion comes first, since it says whether that was applied.
     existed.catch(() => {});
-    await this.#inOrder(names, undefined, (turn) => this.#delete(names, turn));
+    await this.#sendAll([...inBatches(deletions)], (batch, turn) => this.#db.batch(batch, asStep(this.#write, turn)));
     return existed;
   }
 
-  /** @returns {Promise<BatchChange>} */
-  async #operation(/** @type {string} */ name, /** @type {KeyvEntry} */ { key, value, ttl }) {
+  /** @returns {BatchChange} */
+  #operation(/** @type {string} */ name, /** @type {KeyvEntry} */ { key, value, ttl }) {
     const expiresIn = ttl ? ttlSeconds(ttl) : null;
     if (expiresIn !== null && expiresIn <= 0) return deletion(name);
+    return {
+      type: "lwwregister",
+      key: name,
+      set: name === this.#scope() + key ? { value } : { key, value },
+      expiresIn,
+    };
+  }
+
+  /** @returns {Promise<BatchChange>} */
+  async #pack(/** @type {BatchChange} */ operation) {
+    if (!("set" in operation)) return operation;
     try {
-      const set = await pack(name === this.#scope() + key ? { value } : { key, value });
-      return { type: "lwwregister", key: name, set, expiresIn };
+      return { ...operation, type: "lwwregister", set: await pack(/** @type {Stored} */ (operation.set)) };
     } catch (error) {
       // By default, Keyv hides the errors of its adapter.
       if (error.code === "payload_too_large" && !this.#hasWarnedOfSize) {
         this.#hasWarnedOfSize = true;
-        console.warn(`dayfly: cannot store ${key}: ${error.message}; further such entries are not logged`);
+        console.warn(`dayfly: cannot store ${operation.key}: ${error.message}; further such entries are not logged`);
       }
       throw error;
     }
@@ -222,10 +249,6 @@ export class KeyvDayfly {
   #unpack(/** @type {string} */ key, /** @type {any} */ stored) {
     if (stored) this.#eviction.noteHit(this.#name(key));
     return unpack(stored);
-  }
-
-  async #delete(/** @type {string[]} */ names, /** @type {Turn | undefined} */ turn = undefined) {
-    for (const batch of inBatches(names.map(deletion))) await this.#db.batch(batch, asStep(this.#write, turn));
   }
 
   #name(/** @type {string} */ key) {

@@ -64,9 +64,12 @@ test("concurrent hits", async (t) => {
   });
 
   await t.test("do not fail because another one is rejected", async () => {
-    const { db, hit } = spy(url, "overflow");
+    const { db, paths, hit } = spy(url, "overflow");
+    const store = rateLimitStore(db, { prefix: "overflow/" });
+    store.init({ windowMs: HOUR_MS });
     await db.pncounter("overflow/b").increment(2n ** 63n - 1n, { expiresIn: 3600 });
-    assert.deepEqual(await hit("abca"), [1, "overflow", 1, 2]);
+    const seen = await Promise.all([hit("a"), counts([store.increment("b")]), hit("ca")]);
+    assert.deepEqual([seen.flat(), paths.slice(1)], [[1, "overflow", 1, 2], [GROUP]]);
   });
 
   await t.test("keep their own signals and deadlines", async () => {

@@ -43,13 +43,13 @@ test("a limiter at one replica", async (t) => {
       assert.equal((await db.limiter(algorithm, { ...options, limit: 100 }).peek("burst")).remaining, 95);
     });
 
-    await t.test(`${algorithm}: does not count a flood at another client, which soon stops writing`, async () => {
+    await t.test(`${algorithm}: rejects each hit of a flood with one request`, async () => {
       await limiter.hit("flood", { cost: 5 });
       let writes = 0;
       const other = intercepted((target, init) => ((writes += Number(init.method === "POST")), fetch(target, init)));
       for (let hit = 0; hit < 10; hit++)
         assert.equal((await other.limiter(algorithm, options).hit("flood")).allowed, false);
-      assert.equal(writes, 2);
+      assert.equal(writes, 10);
       assert.equal((await db.limiter(algorithm, { ...options, limit: 100 }).peek("flood")).remaining, 95);
     });
 
@@ -92,7 +92,10 @@ print(limiter.hit("shared").remaining)`;
     const slow = intercepted(async (target, init) => {
       if (init.body?.includes("increment")) await counter.increment();
       if (init.body?.includes("decrement")) await eventually(async () => assert.equal(await counter.get(), 0));
-      return fetch(target, init);
+      // A server of 0.3.0 ignores the ceiling, so the hit needs a refund.
+      const headers = new Headers(init.headers);
+      headers.set("prefer", headers.get("prefer").replace("if-at-most", "unknown"));
+      return fetch(target, { ...init, headers });
     });
     assert.equal((await slow.limiter("late", { limit: 1, windowMs: 200 }).hit("a")).allowed, false);
     assert.equal((await counter.read()).exists, false);

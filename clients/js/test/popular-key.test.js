@@ -108,6 +108,15 @@ test("a call on a popular key takes at most two round trips", async (t) => {
     await checkValues(network, write, read, 20_000);
   });
 
+  await t.test("in a cache's bulk calls, even those with several batches", async () => {
+    const network = new Rounds();
+    const cache = new KeyvDayfly(connect(network));
+    const keys = Array.from({ length: 40 }, (_, index) => `bulk-${index}`);
+    const small = { key: "small", value: 1, ttl: 3_600_000 };
+    const write = (value) => cache.setMany([small, ...keys.slice(0, 2).map((key) => ({ key, value }))]);
+    await checkValues(network, write, async () => (await cache.getMany(keys))[1], 10);
+  });
+
   await t.test("in a session", async () => {
     const [network, id] = [new Rounds(), await new Sessions(new Dayfly(url, LONG_TIMEOUTS)).create({})];
     const sessions = new Sessions(connect(network));
@@ -131,16 +140,20 @@ test("a call on a popular key takes at most two round trips", async (t) => {
   });
 
   for (const algorithm of ["fixed", "sliding"]) {
-    await t.test(`in a ${algorithm} window, or four once hits need a refund`, async () => {
-      for (const [limit, most] of [
-        [1000, 2],
-        [30, 4],
+    await t.test(`in a ${algorithm} window, and a fresh hit one more`, async () => {
+      for (const [limit, cost, fresh] of [
+        [30, 1, false],
+        [100, 3, false],
+        [103, 3, true],
       ]) {
         const network = new Rounds();
         const limiter = connect(network).limiter(`${algorithm}-${limit}`, { limit, windowMs: 3_600_000, algorithm });
-        const { results, longest } = await traffic(network, (n) => (n % 2 ? limiter.peek("a") : limiter.hit("a")));
-        assert.ok(longest <= most, `${longest} rounds`);
-        results.forEach(({ remaining }, n) => assert.equal(remaining, Math.max(0, limit - 1 - (n >> 1))));
+        const visit = (n) => (n % 2 ? limiter.peek("a") : limiter.hit("a", { cost, fresh }));
+        const { results, longest } = await traffic(network, visit);
+        assert.ok(longest <= 2 + fresh, `${longest} rounds`);
+        const remainingAfter = (n) => Math.max(limit % cost, limit - cost * (1 + (n >> 1)));
+        results.forEach(({ remaining }, n) => assert.equal(remaining, remainingAfter(n)));
+        assert.equal(results.filter(({ allowed }, n) => allowed && n % 2 === 0).length, Math.floor(limit / cost));
       }
     });
   }

@@ -66,6 +66,8 @@ def test_a_late_refund_does_not_reach_the_next_window(db: Client, urls: list[str
     counter = db.pncounter("late/a")
 
     def interfere(request: httpx.Request) -> None:
+        # A server of 0.3.0 ignores the ceiling, so the hit needs a refund.
+        request.headers["prefer"] = request.headers["prefer"].replace("if-at-most", "unknown")
         if b"increment" in request.content:
             counter.increment()
         if b"decrement" in request.content:
@@ -149,12 +151,12 @@ def test_hits_count_in_the_process_while_the_replica_is_busy(urls: list[str], al
         assert other.limiter("held", limit=9, window=3600, algorithm=algorithm).peek("a").remaining == 5
 
 
-def test_a_hit_reads_first_only_once_its_fixed_window_is_full(urls: list[str]) -> None:
+def test_a_hit_takes_one_request_even_if_it_is_rejected(urls: list[str]) -> None:
     methods = list[str]()
     with httpx.Client(event_hooks={"request": [lambda request: methods.append(request.method)]}) as http:
         db = Client(urls[0], http=http, timeout=TEST_TIMEOUT, deadline=TEST_TIMEOUT)
         assert [db.limiter("flood", limit=2, window=3600).hit("a").allowed for _ in range(4)] == [1, 1, 0, 0]
-    assert methods == ["POST", "POST", "GET", "GET"]
+    assert methods == ["POST"] * 4
 
 
 @each_algorithm

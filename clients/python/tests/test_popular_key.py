@@ -95,13 +95,18 @@ def test_large_values_take_two_round_trips(urls):
 
 
 @pytest.mark.parametrize("algorithm", ["fixed", "sliding"])
-@pytest.mark.parametrize(("limit", "most"), [(1000, 2), (30, 4)])
-def test_hits_and_peeks_take_two_round_trips_or_four_with_refunds(urls, algorithm, limit, most):
+@pytest.mark.parametrize(("limit", "cost", "fresh"), [(30, 1, False), (100, 3, False), (100, 3, True)])
+def test_hits_and_peeks_take_two_round_trips_and_a_fresh_hit_one_more(urls, algorithm, limit, cost, fresh):
     async def check(db, network, key):
         limiter = db.limiter(key, limit=limit, window=3600, algorithm=algorithm)
-        results, longest = await traffic(network, lambda n: limiter.peek("a") if n % 2 else limiter.hit("a"))
-        assert longest <= most
-        assert [it.remaining for it in results] == [max(0, limit - 1 - n // 2) for n in range(len(results))]
+        results, longest = await traffic(
+            network, lambda n: limiter.peek("a") if n % 2 else limiter.hit("a", cost=cost, fresh=fresh)
+        )
+        assert longest <= 2 + fresh
+        assert [it.remaining for it in results] == [
+            max(limit % cost, limit - cost * (1 + n // 2)) for n in range(len(results))
+        ]
+        assert sum(it.allowed for it in results[::2]) == limit // cost
 
     in_rounds(urls[0], check)
 

@@ -43,6 +43,7 @@ use crate::error::RequestError;
 use crate::http::Request;
 use crate::ids::dot::{Seq, WriterId};
 use crate::ids::observed::ObservedContext;
+use crate::types::ceiling::Ceiling;
 use crate::types::idempotency::IdempotencyKey;
 use crate::types::operation::Operation;
 use crate::values::catalog::SystemCatalog;
@@ -97,6 +98,8 @@ pub(crate) struct ApiCall {
     pub response_max_bytes: Option<usize>,
     /// How full the store may be for a write to be applied.
     pub store_percent: Option<u8>,
+    /// How high the key's count may be for a write to be applied.
+    pub ceiling: Option<Ceiling>,
     /// Whether a bootstrapping replica may serve the request from the data that it has.
     pub accepts_incomplete: bool,
     pub kind: CallKind,
@@ -246,9 +249,23 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
         freshness,
         response_max_bytes: header::response_max_bytes(&request.headers),
         store_percent: header::store_percent(&request.headers),
+        ceiling: if kind.is_write() { parse_ceiling(request, &kind)? } else { None },
         accepts_incomplete: header::accepts_incomplete(&request.headers),
         kind,
     })
+}
+
+/// Whether a write was skipped reveals the count, so only a write that returns its value may have a
+/// ceiling.
+fn parse_ceiling(request: &Request, kind: &CallKind) -> Result<Option<Ceiling>, RequestError> {
+    let Some(ceiling) = header::ceiling(&request.headers)? else { return Ok(None) };
+    if let CallKind::Write { operations, response: WriteResponseKind::Value } = kind
+        && let [(_, data_type, _)] = operations[..]
+        && (data_type.is_counter() || data_type == DataType::Map)
+    {
+        return Ok(Some(ceiling));
+    }
+    Err(RequestError::BadRequest("if-at-most is for the POST of one counter or map that returns its value".into()))
 }
 
 #[cfg(test)]
@@ -469,6 +486,7 @@ mod tests {
             broker: BrokerNeed::Required,
             response_max_bytes: None,
             store_percent: None,
+            ceiling: None,
             accepts_incomplete: false,
             idempotency_key: None,
             scope: None,

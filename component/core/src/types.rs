@@ -3,6 +3,7 @@
 //! `docs/reference/http-api.md` lists the types and their operations.
 
 pub mod catalog;
+pub mod ceiling;
 pub mod collection;
 pub mod counter;
 mod expire;

@@ -2,6 +2,7 @@
 
 mod allocation;
 mod batches;
+mod ceilings;
 mod fresh_reads;
 mod groups;
 mod journal;

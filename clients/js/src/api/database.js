@@ -52,7 +52,7 @@ export class Dayfly {
       urls: String(urls),
       fresh: options.fresh,
       keepsRunning: keepsRunning() && !options[LOCAL]?.mayFreeze,
-      limits: { scopes: new Map(), held: new Map(), fullUntil: new Map() },
+      limits: { scopes: new Map(), held: new Map() },
       withoutSession: () => (sessionless ??= new Dayfly(urls, { ...options, session: false, fresh: false })),
     };
     // UI frameworks leave a frozen object out of their proxies.

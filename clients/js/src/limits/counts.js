@@ -7,7 +7,6 @@ import { bestEffort } from "../calls/policy.js";
 
 /**
  * @typedef {import("./window.js").Slot} Slot
- * @typedef {import("./window.js").Addition} Addition
  * @typedef {import("./window.js").Change} Change
  * @typedef {import("../calls/policy.js").Options} Options
  */
@@ -24,9 +23,15 @@ export class FixedCounts {
     this.windowMs = windowMs;
   }
 
-  /** @returns {Promise<Slot[]>} */
   async read(/** @type {Options} */ options) {
-    const { value, expiresAt } = await this.handle.read(options);
+    return this.#slotsOf(await this.handle.read(options), options);
+  }
+
+  /** @returns {Promise<Slot[]>} */
+  async #slotsOf(
+    /** @type {{value: number, expiresAt?: number}} */ { value, expiresAt },
+    /** @type {Options} */ options,
+  ) {
     if (value <= 0) return [];
     // A race with a deletion can remove the TTL, and a full counter would then stay full forever.
     const ttl = { expiresIn: this.windowMs / 1000, ttlIfNone: true };
@@ -35,10 +40,14 @@ export class FixedCounts {
     return [{ count: Number(value), endsAt: this.#isTooLong(endsAt) ? await this.#shorten(options) : endsAt }];
   }
 
-  /** @returns {Promise<Addition>} */
-  async add(/** @type {number} */ cost, /** @type {Options} */ options) {
+  /** @type {import("./window.js").Counts["add"]} */
+  async add(cost, options, prefer) {
     const hit = { expires_in: this.windowMs / 1000, increment: cost, ttl_if_none: true };
-    const count = (await this.handle._send(hit, options)).json;
+    const count = (await this.handle._send(hit, options, prefer)).json;
+    if (count.skipped) {
+      const slots = await this.#slotsOf({ value: count.value, expiresAt: count.expires_at }, options);
+      return { slots, endsAt: slots[0].endsAt, isSkipped: true };
+    }
     // The response to a retry has no value if the window has ended since the first attempt.
     let endsAt = count.expires_at ?? Date.now();
     if (this.#isTooLong(endsAt)) endsAt = await this.#shorten(options);
@@ -75,31 +84,48 @@ export class SlidingCounts {
   }
 
   async read(/** @type {Options} */ options) {
-    return this.#currentSlots(await this.handle.get(options));
+    return slotsWithin(await this.handle.get(options), this.#currentEnds());
   }
 
-  /** @returns {Promise<Addition>} */
-  async add(/** @type {number} */ cost, /** @type {Options} */ options) {
+  /** @type {import("./window.js").Counts["add"]} */
+  async add(cost, options, prefer) {
     const endsAt = Math.ceil(Date.now() / this.#slotMs) * this.#slotMs + this.windowMs;
-    return { slots: this.#currentSlots(await this.#update({ increment: cost }, endsAt, options)), endsAt };
+    const ends = this.#currentEnds();
+    const ceiling = prefer && `${prefer}, count-fields=${ends.first}-${ends.last}`;
+    const { value, skipped } = await this.#update({ increment: cost }, endsAt, options, ceiling);
+    return { slots: slotsWithin(value, ends), endsAt, isSkipped: skipped };
   }
 
   async change(/** @type {Change} */ change, /** @type {number} */ endsAt, /** @type {Options} */ options) {
-    return (await this.#update(change, endsAt, options))[endsAt]?.pncounter;
+    return (await this.#update(change, endsAt, options)).value[endsAt]?.pncounter;
   }
 
-  #update(/** @type {Change} */ change, /** @type {number} */ endsAt, /** @type {Options} */ options) {
+  /**
+   * @param {Change} change
+   * @param {number} endsAt
+   * @param {Options} options
+   * @param {string} [prefer]
+   */
+  async #update(change, endsAt, options, prefer) {
     const slot = { type: "pncounter", ...change, expiresIn: (this.windowMs + this.#slotMs) / 1000, ttlIfNone: true };
-    return this.handle.update({ [endsAt]: slot }, { ...options, minimal: false });
+    return (await this.handle._post("update", { [endsAt]: slot }, options, prefer)).json;
   }
 
-  /** @returns {Slot[]} */
-  #currentSlots(/** @type {import("../../index.js").Fields} */ fields) {
+  /** Returns the range of the ends of the slots that count now. */
+  #currentEnds() {
     const now = Date.now();
-    const latest = now + this.windowMs + this.#slotMs + SKEW_MS;
-    return Object.entries(fields)
-      .map(([name, field]) => ({ count: Number(field.pncounter), endsAt: Number(name) }))
-      .filter(({ count, endsAt }) => count > 0 && endsAt > now && endsAt <= latest)
-      .sort((a, b) => a.endsAt - b.endsAt);
+    return { first: now + 1, last: now + this.windowMs + this.#slotMs + SKEW_MS };
   }
+}
+
+/**
+ * @param {import("../../index.js").Fields} fields
+ * @param {{first: number, last: number}} ends
+ * @returns {Slot[]}
+ */
+function slotsWithin(fields, { first, last }) {
+  return Object.entries(fields)
+    .map(([name, field]) => ({ count: Number(field.pncounter), endsAt: Number(name) }))
+    .filter(({ count, endsAt }) => count > 0 && endsAt >= first && endsAt <= last)
+    .sort((a, b) => a.endsAt - b.endsAt);
 }

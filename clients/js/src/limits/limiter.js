@@ -6,7 +6,7 @@ import { asStep, COUNT, READ } from "../calls/claims.js";
 import { bestEffort, urgent } from "../calls/policy.js";
 import { CALL_OPTIONS, READ_OPTIONS } from "../calls/transport.js";
 import { FixedCounts, SlidingCounts } from "./counts.js";
-import { claimScope, remember } from "./tables.js";
+import { claimScope } from "./tables.js";
 import { total, Window } from "./window.js";
 
 /**
@@ -23,7 +23,6 @@ export class Limiter {
   #limit;
   #window;
   #isFresh;
-  #fullUntil;
 
   /**
    * @param {object} db
@@ -42,7 +41,6 @@ export class Limiter {
     }
     this.#limit = limit;
     this.#isFresh = internals(db).fresh;
-    this.#fullUntil = internals(db).limits.fullUntil;
     this.#window = (/** @type {string} */ id) => {
       if (typeof id !== "string") throw new TypeError(`the id to limit must be a string, not ${typeof id}`);
       return new Window(db, new COUNTS[algorithm](db, keyFor(`${name}/`, id), windowMs));
@@ -53,30 +51,23 @@ export class Limiter {
   async hit(/** @type {string} */ id, /** @type {HitOptions | undefined} */ options) {
     const { cost, read, write } = this.#prepare(options);
     const window = this.#window(id);
-    // A read keeps a rejected hit from being counted until its refund. With a cost of 1, that count
-    // changes no decision, so the read only spares a flood its writes. In the queue, it would keep
-    // later calls from following.
-    const mustRead = Boolean(cost > 1 || (read.fresh ?? this.#isFresh));
     const hit = async (/** @type {import("../calls/claims.js").Turn} */ turn) => {
-      const isFlood = !turn.ticket && Date.now() < (this.#fullUntil.get(window.name) ?? 0);
-      const before = mustRead || isFlood ? await window.read(asStep(read, turn)) : [];
-      if (total(before) + cost > this.#limit) return this.#conclude(window, before, cost);
-      const { slots, endsAt } = await window.add(cost, asStep(write, turn));
-      if (total(slots) <= this.#limit) return this.#conclude(window, slots, 0);
+      if (read.fresh ?? this.#isFresh) {
+        // The read only brings the replica up to date, so it need not wait for the earlier calls.
+        // Its result is valid only if there are none.
+        const before = await window.read(asStep(read));
+        if (!turn.ticket && total(before) + cost > this.#limit) return this.#decide(before, cost);
+      }
+      const { slots, endsAt, isSkipped } = await window.add(cost, asStep(write, turn), this.#limit);
+      if (isSkipped) return { ...this.#decide(slots, cost), allowed: false };
+      if (total(slots) <= this.#limit) return this.#decide(slots, 0);
+      // A replica's check misses held hits, and a retry may return those of other replicas.
       for (const slot of slots) if (slot.endsAt === endsAt) slot.count -= cost;
-      const decision = this.#conclude(window, slots, cost);
+      const decision = this.#decide(slots, cost);
       await window.refund(cost, endsAt, asStep(write, turn));
       return decision;
     };
-    return await window.inOrder(COUNT, write, hit, !mustRead);
-  }
-
-  /** Like `#decide`, but also notes until when the window is full. */
-  #conclude(/** @type {Window} */ { name }, /** @type {Slot[]} */ slots, /** @type {number} */ cost) {
-    const { retryAfterMs } = this.#decide(slots, 1);
-    if (retryAfterMs > 0) remember(this.#fullUntil, name, Date.now() + retryAfterMs);
-    else this.#fullUntil.delete(name);
-    return this.#decide(slots, cost);
+    return await window.inOrder(COUNT, write, hit);
   }
 
   async peek(/** @type {string} */ id, /** @type {HitOptions | undefined} */ options) {

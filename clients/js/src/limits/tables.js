@@ -6,7 +6,6 @@ import { internals } from "../api/internals.js";
  * @typedef {object} Tables
  * @property {Map<string, unknown>} scopes The identity of the limit that counts in each scope.
  * @property {Map<string, import("./window.js").Held>} held The held hits of each window.
- * @property {Map<string, number>} fullUntil Until when each window is known to be full.
  */
 
 const ENTRIES_MAX = 100_000;

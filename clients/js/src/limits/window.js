@@ -10,8 +10,8 @@ import { remember } from "./tables.js";
 
 /**
  * @typedef {{count: number, endsAt: number}} Slot Hits that stop counting at the same time.
- * @typedef {{slots: Slot[], endsAt: number}} Addition
- * The slots after a hit, oldest first, and the end of the slot that holds the hit.
+ * @typedef {{slots: Slot[], endsAt: number, isSkipped?: boolean}} Addition
+ * The slots after a hit, oldest first, and the end of the slot that holds it unless it was skipped.
  * @typedef {Slot & {sending: number}} Held Hits that no replica has; `sending` are in a request.
  * @typedef {import("../calls/policy.js").Options} Options
  *
@@ -19,7 +19,7 @@ import { remember } from "./tables.js";
  * @property {{type: string, key: string, delete: (options: Options) => Promise<void>}} handle
  * @property {number} windowMs
  * @property {(options: Options) => Promise<Slot[]>} read
- * @property {(cost: number, options: Options) => Promise<Addition>} add
+ * @property {(cost: number, options: Options, prefer?: string) => Promise<Addition>} add
  * @property {(change: Change, endsAt: number, options: Options) => Promise<number>} change Returns the slot's count.
  * @typedef {{increment: number} | {decrement: number}} Change
  */
@@ -58,15 +58,22 @@ export class Window {
     return this.#withHeld(await this.#counts.read(options));
   }
 
-  /** @returns {Promise<Addition>} */
-  async add(/** @type {number} */ cost, /** @type {Options} */ options) {
+  /**
+   * Counts a hit. The replica skips it if it does not fit in `limit`.
+   * @param {number} cost
+   * @param {Options} options
+   * @param {number} [limit]
+   * @returns {Promise<Addition>}
+   */
+  async add(cost, options, limit) {
     const held = this.#held() ?? { count: 0, sending: 0 };
     const unsent = held.count - held.sending;
     held.sending += unsent;
     try {
-      const { slots, endsAt } = await this.#counts.add(cost + unsent, options);
-      held.count -= unsent;
-      return { slots: this.#withHeld(slots), endsAt };
+      const prefer = limit === undefined ? undefined : `if-at-most=${Math.max(0, limit - cost - unsent)}`;
+      const added = await this.#counts.add(cost + unsent, options, prefer);
+      if (!added.isSkipped) held.count -= unsent;
+      return { ...added, slots: this.#withHeld(added.slots) };
     } catch (error) {
       if (error.code !== "busy") throw error;
     } finally {

@@ -82,8 +82,6 @@ class Request:
     # The keys on which its call keeps its order. None for a call's later requests, and for calls that
     # wait by design.
     claims: Claims | None = None
-    # Whether its call takes effect only with a later request, which no other call may overtake.
-    is_preliminary: bool = False
     # Whether earlier calls are unfinished, so that it can be sent only in their group.
     is_following: bool = False
     # Without a window, the request may wait for a connection as long as for its response.
@@ -164,9 +162,8 @@ class Cluster:
         self.outages, self.keys = OutageDetector(len(self.urls)), KeySource()
         # Until when the URL at an index gets no groups at a path, because it lacks the route.
         self.ungrouped_until: dict[tuple[int, str], float] = {}
-        # By the path of a limiter's key, its held hits, and until when it is known to be full.
+        # By the path of a limiter's key, its held hits.
         self.held_hits: dict[str, Any] = {}
-        self.full_until: dict[str, float] = {}
         # The window of each limiter in milliseconds, by its name and algorithm.
         self.limiter_windows: dict[tuple[str, str], int] = {}
         # Callbacks for the writes that may concern a prefix, even failed ones, each with its prefix.

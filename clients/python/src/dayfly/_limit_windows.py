@@ -9,9 +9,9 @@ import math
 import time
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
-from ._claims import HIT, Access, Claims, KeyName
+from ._claims import Access, Claims, KeyName
 from ._cluster import Request
 from ._effects import Plan
 from ._errors import Unavailable, ignoring
@@ -40,50 +40,63 @@ class _Held:
     sending: int = 0
 
 
+class Addition(NamedTuple):
+    """The slots after a hit, and the end of the slot that holds it unless it was skipped."""
+
+    slots: Slots
+    ends_at: int
+    is_skipped: bool = False
+
+
 class Window(ABC):
     type: str
 
     def __init__(self, requester: Requester, key: str, window_ms: int, access: Access) -> None:
         """`access` is that of the whole call, which keeps one turn for all its requests."""
-        self.path, self._is_hit = f"/v1/data/{self.type}/{segment(key)}", access == HIT
+        self.path = f"/v1/data/{self.type}/{segment(key)}"
         self._claims: Claims | None = Claims({KeyName(self.type, key): access})
         self._turn = Turn(requester.session, self._claims, math.inf, pause_seconds=0)
         self._requester, self._window_ms = requester, window_ms
         self._all_held: dict[str, _Held] = requester.cluster.held_hits
 
-    def is_queued(self) -> Plan[bool]:
-        """Returns whether the call waits for earlier ones."""
-        return (yield self._turn) is not None
+    def catch_up(self) -> Plan[Slots]:
+        """Makes a fresh read without waiting for earlier calls. If there are any, returns no slots."""
+        is_queued = (yield self._turn) is not None
+        self._claims = None
+        slots = yield from self.read()
+        return {} if is_queued else slots
 
     def read(self) -> Plan[Slots]:
         return self._with_held((yield from self._read()))
 
-    def add(self, cost: int) -> Plan[tuple[Slots, int]]:
-        """Returns the slots after the hit, and the end of the slot that holds it."""
+    def add(self, cost: int, limit: int | None = None) -> Plan[Addition]:
+        """Counts a hit. The replica skips it if it does not fit in `limit`."""
         with LOCK:
             held = self._held() or _Held(0)
             unsent, sent = held.count - held.sending, 0
             held.sending += unsent
         try:
-            slots, ends_at = yield from self._add(cost + unsent)
-            sent = unsent
+            prefer = None if limit is None else f"if-at-most={max(0, limit - cost - unsent)}"
+            added = yield from self._add(cost + unsent, prefer)
+            sent = 0 if added.is_skipped else unsent
         except Unavailable as error:
             if error.code != "busy":
                 raise
             slots = yield from self._read()
-            ends_at = self._hold(cost, max(slots, default=now_ms() + self._window_ms))
+            added = Addition(slots, self._hold(cost, max(slots, default=now_ms() + self._window_ms)))
         finally:
             with LOCK:
                 held.sending -= unsent
                 held.count -= sent
-        return self._with_held(slots), ends_at
+        return added._replace(slots=self._with_held(added.slots))
 
     def add_within(self, cost: int, limit: int) -> Plan[tuple[Slots, bool]]:
-        """Counts a hit, and refunds it if it exceeds the limit. Returns the slots, and whether it stays."""
-        slots, ends_at = yield from self.add(cost)
-        if sum(slots.values()) <= limit:
-            return slots, True
-        # The hit has taken effect, so its refund need not wait for those of earlier hits.
+        """Counts a hit if it fits in the limit. Returns the slots, and whether it was counted."""
+        slots, ends_at, is_skipped = yield from self.add(cost, limit)
+        if is_skipped or sum(slots.values()) <= limit:
+            return slots, not is_skipped
+        # A replica's check misses held hits, and a retry may return those of other replicas. The hit has
+        # taken effect, so its refund need not wait for those of earlier hits.
         self._claims = None
         yield from self._refund(cost, ends_at)
         return {at: count - cost if at == ends_at else count for at, count in slots.items()}, False
@@ -96,7 +109,7 @@ class Window(ABC):
     def _read(self) -> Plan[Slots]: ...
 
     @abstractmethod
-    def _add(self, cost: int) -> Plan[tuple[Slots, int]]: ...
+    def _add(self, cost: int, prefer: str | None) -> Plan[Addition]: ...
 
     @abstractmethod
     def _change(self, ends_at: int, **change: int) -> Plan[int]:
@@ -128,14 +141,15 @@ class Window(ABC):
         return slots | {held.ends_at: slots.get(held.ends_at, 0) + held.count} if held else slots
 
     def _get(self) -> Plan[dict[str, Any]]:
-        request = Request("GET", self.path, is_urgent=True, claims=self._claims, is_preliminary=self._is_hit)
+        request = Request("GET", self.path, is_urgent=True, claims=self._claims)
         return (yield from self._requester.send(request)).body
 
-    def _post(self, **operation: object) -> Plan[dict[str, Any]]:
-        return self._write("POST", to_json(operation))
+    def _post(self, prefer: str | None = None, /, **operation: object) -> Plan[dict[str, Any]]:
+        return self._write("POST", to_json(operation), prefer)
 
-    def _write(self, method: str, body: str | None) -> Plan[dict[str, Any]]:
-        request = Request(method, self.path, body=body, is_urgent=True, claims=self._claims)
+    def _write(self, method: str, body: str | None, prefer: str | None = None) -> Plan[dict[str, Any]]:
+        headers = {"prefer": prefer} if prefer else {}
+        request = Request(method, self.path, body=body, headers=headers, is_urgent=True, claims=self._claims)
         return (yield from self._requester.write(request, {"confirm": "best-effort"})).body
 
 
@@ -145,7 +159,9 @@ class FixedWindow(Window):
     type = "pncounter"
 
     def _read(self) -> Plan[Slots]:
-        body = yield from self._get()
+        return (yield from self._slots_of((yield from self._get())))
+
+    def _slots_of(self, body: dict[str, Any]) -> Plan[Slots]:
         if body.get("value", 0) <= 0:
             return {}
         # A race with a deletion can remove the TTL, and a full counter would then stay full forever.
@@ -154,11 +170,14 @@ class FixedWindow(Window):
         ends_at = yield from self._shortened(body.get("expires_at", now_ms() + self._window_ms))
         return {ends_at: body["value"]}
 
-    def _add(self, cost: int) -> Plan[tuple[Slots, int]]:
-        body = yield from self._post(increment=cost, expires_in=self._window_ms / 1000, ttl_if_none=True)
+    def _add(self, cost: int, prefer: str | None) -> Plan[Addition]:
+        body = yield from self._post(prefer, increment=cost, expires_in=self._window_ms / 1000, ttl_if_none=True)
+        if body.get("skipped"):
+            slots = yield from self._slots_of(body)
+            return Addition(slots, max(slots), is_skipped=True)
         # The response to a retry has no value if the window has ended since the first attempt.
         ends_at = yield from self._shortened(body.get("expires_at", now_ms()))
-        return {ends_at: max(cost, body["value"] or 0)}, ends_at
+        return Addition({ends_at: max(cost, body["value"] or 0)}, ends_at)
 
     def _change(self, ends_at: int, **change: int) -> Plan[int]:
         # A deadline in the past keeps a refund out of the next window.
@@ -190,23 +209,30 @@ class SlidingWindow(Window):
         return math.ceil(self._window_ms / _SLOTS)
 
     def _read(self) -> Plan[Slots]:
-        return self._current_slots((yield from self._get()))
+        return _slots_within((yield from self._get()), self._current_ends())
 
-    def _add(self, cost: int) -> Plan[tuple[Slots, int]]:
+    def _add(self, cost: int, prefer: str | None) -> Plan[Addition]:
         ends_at = math.ceil(now_ms() / self._slot_ms) * self._slot_ms + self._window_ms
-        return self._current_slots((yield from self._update(ends_at, increment=cost))), ends_at
+        ends = self._current_ends()
+        ceiling = prefer and f"{prefer}, count-fields={ends[0]}-{ends[-1]}"
+        body = yield from self._update(ends_at, {"increment": cost}, ceiling)
+        return Addition(_slots_within(body, ends), ends_at, body.get("skipped", False))
 
     def _change(self, ends_at: int, **change: int) -> Plan[int]:
-        return _counts((yield from self._update(ends_at, **change))).get(ends_at, 0)
+        return _counts((yield from self._update(ends_at, change))).get(ends_at, 0)
 
-    def _update(self, ends_at: int, **change: int) -> Plan[dict[str, Any]]:
+    def _update(self, ends_at: int, change: dict[str, int], prefer: str | None = None) -> Plan[dict[str, Any]]:
         ttl = {"expires_in": (self._window_ms + self._slot_ms) / 1000, "ttl_if_none": True}
-        return self._post(update={str(ends_at): {"type": "pncounter", **change, **ttl}})
+        return self._post(prefer, update={str(ends_at): {"type": "pncounter", **change, **ttl}})
 
-    def _current_slots(self, body: dict[str, Any]) -> Slots:
+    def _current_ends(self) -> range:
+        """Returns the range of the ends of the slots that count now."""
         now = now_ms()
-        latest = now + self._window_ms + self._slot_ms + _SKEW_MS
-        return {ends_at: count for ends_at, count in _counts(body).items() if count > 0 and now < ends_at <= latest}
+        return range(now + 1, now + self._window_ms + self._slot_ms + _SKEW_MS + 1)
+
+
+def _slots_within(body: dict[str, Any], ends: range) -> Slots:
+    return {ends_at: count for ends_at, count in _counts(body).items() if count > 0 and ends_at in ends}
 
 
 def _counts(body: dict[str, Any]) -> Slots:

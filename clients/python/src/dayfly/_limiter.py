@@ -6,7 +6,7 @@ from typing import Literal
 from ._claims import EXCLUSIVE, HIT, READ, Access
 from ._cluster import check_seconds
 from ._effects import Plan
-from ._limit_windows import FixedWindow, SlidingWindow, Slots, Window, limit_key, now_ms, remember
+from ._limit_windows import FixedWindow, SlidingWindow, Slots, Window, limit_key, now_ms
 from ._methods import Bound, M, call
 from ._values import Fresh
 
@@ -55,19 +55,11 @@ class Limiter(Bound[M]):
     def hit(self, id: str, *, cost: int = 1, fresh: Fresh | None = None) -> Plan[LimitDecision]:
         """Counts a hit if it fits in the limit. A rejected hit is not counted."""
         self._check_cost(cost)
-        window, full_until = self._window(id, HIT, fresh), self._requester.cluster.full_until
-        # A read keeps a rejected hit from being counted until its refund. With a cost of 1, that count
-        # changes no decision, so the read only spares a flood its writes. In the queue, it would keep
-        # later calls from following.
-        is_flood = now_ms() < full_until.get(window.path, 0) and not (yield from window.is_queued())
-        slots = (yield from window.read()) if cost > 1 or self._reader(fresh).fresh or is_flood else {}
-        if is_allowed := sum(slots.values()) + cost <= self._limit:
-            slots, is_allowed = yield from self._window(id, HIT).add_within(cost, self._limit)
-        if seconds := self._decide(slots, 1).retry_after:
-            remember(full_until, window.path, now_ms() + seconds * 1000)
-        else:
-            full_until.pop(window.path, None)
-        return self._decide(slots, 0 if is_allowed else cost)
+        window = self._window(id, HIT, fresh)
+        if self._reader(fresh).fresh and sum((before := (yield from window.catch_up())).values()) + cost > self._limit:
+            return self._decide(before, cost)
+        slots, is_allowed = yield from self._window(id, HIT).add_within(cost, self._limit)
+        return self._decide(slots, 0) if is_allowed else replace(self._decide(slots, cost), allowed=False)
 
     @call
     def peek(self, id: str, *, cost: int = 1, fresh: Fresh | None = None) -> Plan[LimitDecision]:

@@ -98,7 +98,7 @@ class Retries:
         request = self._request
         if not request.claims:
             return None
-        may_share &= self._may_group() and is_groupable(request.path) and not request.is_preliminary
+        may_share &= self._may_group() and is_groupable(request.path)
         pause = _OUTAGE_PAUSE_SECONDS if request.is_data_read and self._fresh is not True else math.inf
         while True:
             try:

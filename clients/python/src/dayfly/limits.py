@@ -44,8 +44,8 @@ class _Counters(Bound[M]):
     def incr(self, key: str, expiry: int, amount: int = 1) -> Plan[int]:
         if amount == 0:
             return (yield from self._count(key))
-        slots, _ = yield from self._window(key, HIT, expiry).add(amount)
-        return sum(slots.values())
+        added = yield from self._window(key, HIT, expiry).add(amount)
+        return sum(added.slots.values())
 
     @call
     def get(self, key: str) -> Plan[int]:
@@ -82,9 +82,9 @@ class _Counters(Bound[M]):
         previous, current, left = _periods(key, expiry)
         window = self._window(current, HIT, left + expiry)
         room = limit - math.floor((yield from self._count(previous)) * left / expiry)
-        if sum((yield from window.read()).values()) + amount > room:
-            return False
-        return amount == 0 or (yield from window.add_within(amount, room))[1]
+        if amount == 0:
+            return (yield from self._count(current)) <= room
+        return amount <= room and (yield from window.add_within(amount, room))[1]
 
     @call
     def get_sliding_window(self, key: str, expiry: int) -> Plan[tuple[int, float, int, float]]:

@@ -6,6 +6,7 @@ use crate::error::RequestError;
 use crate::http::Request;
 use crate::ids::digest::hash;
 use crate::ids::observed::ObservedContext;
+use crate::types::ceiling::Ceiling;
 use crate::types::idempotency::IdempotencyKey;
 
 type Headers = [(String, String)];
@@ -216,6 +217,20 @@ fn preference<'a>(headers: &'a Headers, wanted: &str) -> Option<&'a str> {
 /// Returns the preference `store-percent`, if it is below 100.
 pub fn store_percent(headers: &Headers) -> Option<u8> {
     preference(headers, "store-percent")?.parse().ok().filter(|percent| *percent < 100)
+}
+
+/// Returns the preferences `if-at-most` and `count-fields`.
+pub fn ceiling(headers: &Headers) -> Result<Option<Ceiling>, RequestError> {
+    let Some(at_most) = preference(headers, "if-at-most") else { return Ok(None) };
+    let invalid =
+        || RequestError::BadRequest("if-at-most needs a whole number, and count-fields two, as in 5-9".into());
+    let number = |text: &str| text.parse::<u64>().map_err(|_| invalid());
+    let range = |text: &str| {
+        let (first, last) = text.split_once('-').ok_or_else(invalid)?;
+        Ok::<_, RequestError>(number(first)?..=number(last)?)
+    };
+    let fields = preference(headers, "count-fields").map(range).transpose()?;
+    Ok(Some(Ceiling { at_most: number(at_most)?, fields }))
 }
 
 /// Returns whether the client accepts the partial data of a bootstrapping replica.

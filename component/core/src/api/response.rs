@@ -22,6 +22,8 @@ use crate::views::View;
 pub const RESPONSE_MAX_BYTES: usize = 4 << 20;
 /// The size of a key's JSON object without its name and value, at most.
 const ITEM_BYTES: usize = 80;
+/// WebAssembly memory never shrinks, so the buffer of a larger value is reused instead of copied.
+const COPIED_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiResponse {
@@ -211,8 +213,8 @@ impl ApiResponse {
 /// Renders a key as a JSON object, with its value and expiry time if present.
 pub fn item(name: &str, data_type: DataType, value: Option<String>, expires_at: Option<Timestamp>) -> String {
     // Avoid `format!`, since this runs for the response to every write.
-    let capacity = name.len() + ITEM_BYTES;
-    let mut item = String::with_capacity(capacity);
+    let copied_bytes = value.as_ref().map(String::len).filter(|bytes| *bytes <= COPIED_BYTES_MAX);
+    let mut item = String::with_capacity(name.len() + copied_bytes.unwrap_or(0) + ITEM_BYTES);
     item.push_str("{\"key\":");
     json::push_text(&mut item, name);
     item.push_str(",\"type\":\"");
@@ -220,10 +222,13 @@ pub fn item(name: &str, data_type: DataType, value: Option<String>, expires_at: 
     item.push('"');
     if let Some(mut value) = value {
         item.push_str(",\"value\":");
-        // WebAssembly memory never shrinks, so reuse the value's buffer, which can have megabytes.
-        value.reserve_exact(capacity);
-        value.insert_str(0, &item);
-        item = value;
+        if copied_bytes.is_some() {
+            item.push_str(&value);
+        } else {
+            value.reserve_exact(item.len() + ITEM_BYTES);
+            value.insert_str(0, &item);
+            item = value;
+        }
     }
     if let Some(at) = expires_at {
         write!(item, ",\"expires_at\":{}", at.0).expect("writing to a String cannot fail");

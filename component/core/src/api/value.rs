@@ -74,6 +74,12 @@ impl ApiResponse {
         Self::page(store, name, data_type, page).with_member("exists", exists)
     }
 
+    /// Builds the response to a write that was not applied because of its ceiling.
+    pub fn skipped(store: &Store, name: &str, data_type: DataType) -> Self {
+        let page = paging::read_first(store, name, data_type, PAGE_BYTES);
+        Self::page(store, name, data_type, page).with_member("skipped", Some("true".into()))
+    }
+
     /// Builds the response to a single-key write that returns only whether the key exists.
     pub fn existence(store: &Store, name: &str, data_type: DataType) -> Self {
         let exists = store.has_visible_key(name, data_type);

@@ -14,6 +14,7 @@ use crate::ids::dot::Seq;
 use crate::ids::observed::ObservedContext;
 use crate::time::Turn;
 use crate::triggers::TRIGGERS_MAX;
+use crate::types::ceiling::Ceiling;
 use crate::types::idempotency::IdempotencyKey;
 use crate::types::operation::Operation;
 use crate::types::{catalog, rights};
@@ -23,6 +24,23 @@ use crate::values::payload::request::IdempotencyKeyKind;
 use crate::views::VIEWS_MAX;
 
 impl Replica {
+    /// Returns the response to a write whose key is above its ceiling. A write that may have been
+    /// applied before is not skipped.
+    pub(super) fn skip(
+        &mut self,
+        ceiling: Option<&Ceiling>,
+        (name, data_type, _): &(String, DataType, Operation),
+        key: Option<&IdempotencyKey>,
+    ) -> Option<ApiResponse> {
+        let store = &self.node.store;
+        let may_be_applied = |key: &IdempotencyKey| key.first_record(store).is_some() || key.is_outdated(store);
+        if !ceiling?.is_exceeded(store, name, *data_type) || key.is_some_and(may_be_applied) {
+            return None;
+        }
+        key.iter().for_each(|key| self.idempotency.release(&key.key));
+        Some(ApiResponse::skipped(store, name, *data_type))
+    }
+
     pub(super) fn write(
         &mut self,
         mut operations: Vec<(String, DataType, Operation)>,

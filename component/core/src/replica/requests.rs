@@ -99,6 +99,9 @@ impl Replica {
                         self.retry_barrier.admit(&mut self.node, &mut self.fresh_reads, key, claim, turn.now)?;
                     }
                 }
+                if let Some(response) = self.skip(call.ceiling.as_ref(), &operations[0], key.as_ref()) {
+                    return Ok((ApiResponse { token: Some(call.context), ..response }, None));
+                }
                 let attempt = (call.observed, key, claim);
                 return self.write(operations, &call.grants, (response, max_bytes), call.context, attempt, turn);
             }
