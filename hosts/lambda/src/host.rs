@@ -27,6 +27,7 @@ use crate::lifecycle::{
 use crate::metrics::MetricsLog;
 use crate::platform::{Extension, InvokeEvent};
 use crate::response::{self, ResponseFormat};
+use crate::warnings::WarningLog;
 
 /// The shortest time for which the replica promises its peers to stay awake: enough to start,
 /// respond and have the broker confirm its writes. The replica still freezes earlier if the
@@ -61,6 +62,7 @@ pub struct LambdaHost {
     closed: Option<HostError>,
     linger: Linger,
     metrics: Option<MetricsLog>,
+    warnings: WarningLog,
     /// Whether the Lambda extension is running, which stops Lambda from freezing the process right
     /// after a response.
     lingers: AtomicBool,
@@ -73,8 +75,8 @@ impl LambdaHost {
     pub fn new(manager: ReplicaManager, gate: Option<Gate>, linger: Linger) -> Self {
         let (lingers, lingers_until_ms) = (AtomicBool::new(false), AtomicU64::new(0));
         let completed_ids = watch::Sender::new(VecDeque::new());
-        let metrics = MetricsLog::new(manager.settings());
-        Self { manager, gate, closed: None, linger, metrics, lingers, lingers_until_ms, completed_ids }
+        let (metrics, warnings) = (MetricsLog::new(manager.settings()), WarningLog::default());
+        Self { manager, gate, closed: None, linger, metrics, warnings, lingers, lingers_until_ms, completed_ids }
     }
 
     /// Sets the response to callers that IAM has not identified.
@@ -119,6 +121,7 @@ impl LambdaHost {
             warn!(request_id = id, error = error.error_type, "{}", error.error_message);
         }
         if !self.lingers.load(Ordering::SeqCst) {
+            self.report_state(instant(deadline_ms)).await;
             self.manager.freeze(instant(deadline_ms)).await;
         }
         debug!(request_id = id, ms = now_ms().saturating_sub(began_ms), "answered");
@@ -367,13 +370,23 @@ impl LambdaHost {
         self.finish_invocation(invoked).await;
     }
 
+    /// Logs the replica's warnings and metrics, before it is frozen.
+    async fn report_state(&self, deadline: Instant) {
+        let report = async {
+            let Some(running) = self.manager.running().await else { return };
+            self.warnings.check(&running).await;
+            if let Some(metrics) = &self.metrics {
+                metrics.report_state(&running).await;
+            }
+        };
+        let _ = timeout_at(deadline, report).await;
+    }
+
     /// Waits until the replica has suspended, after the invocation's response was sent.
     pub async fn finish_invocation(&self, invoked: &InvokeEvent) {
         let deadline = extension_deadline(invoked);
+        self.report_state(deadline).await;
         let Ok(Some(running)) = timeout_at(deadline, self.manager.running()).await else { return };
-        if let Some(metrics) = &self.metrics {
-            let _ = timeout_at(deadline, metrics.report_state(&running)).await;
-        }
         let held_until = instant(self.lingers_until_ms.load(Ordering::SeqCst));
         match self.linger {
             Linger::Confirmed => self.manager.finish_invocation(&running, deadline).await,

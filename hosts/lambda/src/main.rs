@@ -18,6 +18,7 @@ mod logging;
 mod metrics;
 mod platform;
 mod response;
+mod warnings;
 
 use std::env;
 use std::path::PathBuf;

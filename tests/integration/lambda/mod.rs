@@ -5,6 +5,7 @@ mod billing;
 mod events;
 mod layer;
 mod short;
+mod warnings;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
 use std::thread;
