@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use dayfly_common::http::HostError;
 use dayfly_common::settings::unknown_variables;
-use dayfly_runtime::replica::api::Request;
+use dayfly_runtime::replica::{ImportedReplica, Request};
+use dayfly_runtime::wasi::WasiClocks;
 use dayfly_runtime::{HostRuntime, RuntimeSettings, parse_headers, wit};
 
 thread_local! {
@@ -29,11 +30,11 @@ fn start_with(
     RUNTIME.with_borrow_mut(|runtime| match runtime {
         Some(_) => Err("this instance has already been started".to_owned()),
         None => {
-            let runtime = runtime.insert(HostRuntime::new(read(&options)?)?);
+            let runtime = runtime.insert(HostRuntime::new(read(&options)?, ImportedReplica, WasiClocks)?);
             for warning in unknown_variables(options.environment.into_iter().map(|(name, _)| name)) {
                 runtime.log("warn", warning);
             }
-            Ok(runtime.name.clone())
+            Ok(runtime.name().to_owned())
         }
     })
 }

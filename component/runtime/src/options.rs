@@ -2,7 +2,7 @@
 
 use dayfly_common::settings::{
     EMBEDDED, ReplicaSettings, SPIN, Setting, SettingOrigin, SettingValues, closest, durability, environment_variable,
-    table,
+    split_bucket_url, table,
 };
 use dayfly_runtime::wit::{Options, Scheduling};
 use dayfly_runtime::{CredentialSource, HostPlatform, ProcessModel, RuntimeSettings};
@@ -111,9 +111,14 @@ fn check_combinations(values: &SettingValues, shared: &ReplicaSettings, has_invo
     let rules = [
         (
             &table::DATA,
-            data.is_some_and(|data| data.contains("://")),
-            "must be a directory, because an embedded replica can use a bucket only as its broker: do that, \
-             or run a `dayfly node` that saves to the bucket",
+            data.is_some_and(|data| data.contains("://") && split_bucket_url(data).is_none()),
+            "must be a directory, or a bucket named as s3://BUCKET/PREFIX",
+        ),
+        (
+            &table::DATA,
+            data.is_some_and(|data| data.contains("://")) && !values.is_given(&table::BROKER),
+            "can be a bucket only beside a broker, or its processes would not see each other's writes: set broker \
+             to the bucket instead",
         ),
         (&table::LOG, lacks_broker, "requires broker"),
         (&table::LOG_MIB, lacks_broker, "requires broker"),
@@ -164,7 +169,8 @@ mod tests {
             ("store-mb", "1", "did you mean store-mib?"),
             ("store-mib", "0", "from 1 to 1024"),
             ("replicas", "3", "not supported"),
-            ("data", "s3://bucket/prefix", "must be a directory"),
+            ("data", "s3://bucket/prefix", "only beside a broker"),
+            ("data", "gs://bucket/prefix", "must be a directory"),
             ("confirm", "stored", "only with data"),
             ("broker-log", "true", "requires broker"),
             ("linger", "quiet", "confirmed"),

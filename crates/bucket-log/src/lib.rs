@@ -25,4 +25,4 @@ pub use inspection::{check_commits, check_conditions, inspect};
 pub use link::{BucketLink, LinkTask};
 pub use log::{BucketLog, LogBatch, LogEnd, LogEvent, LogFailure, LogIdentity};
 pub use object::{Condition, HEAD_KEY, ObjectOutcome, ObjectReply, ObjectRequest};
-pub use s3::{S3Location, S3Request, S3Response};
+pub use s3::{ListedPage, S3Location, S3Request, S3Response};

@@ -1,10 +1,11 @@
 //! Converts requests for objects to signed S3 requests, and their responses to outcomes.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dayfly_common::aws::sigv4::{SignableRequest, sign};
 use dayfly_common::aws::{Credentials, describe_store_error, xml_texts};
-use dayfly_common::settings::{BucketAddress, BucketOnlySettings, split_bucket_url};
+use dayfly_common::settings::{BucketAddress, StoreSettings, split_bucket_url};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc2822;
@@ -62,15 +63,51 @@ pub struct S3Response<'r> {
     pub body: Vec<u8>,
 }
 
+struct Unsigned {
+    method: &'static str,
+    path: String,
+    /// With its question mark, unless it is empty.
+    query: String,
+    body: Vec<u8>,
+    /// The expected size of the response, or 0 if it is unknown.
+    bytes: u64,
+}
+
+/// One page of a listing.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ListedPage {
+    /// The size of each object, by its key within the location.
+    pub sizes: BTreeMap<String, usize>,
+    /// The token of the next page, if there is one.
+    pub next: Option<String>,
+}
+
+impl ListedPage {
+    /// Reads the body of a response. Returns `None` unless it is a whole page.
+    pub fn parse(body: &[u8]) -> Option<Self> {
+        let xml = str::from_utf8(body).ok().filter(|xml| xml.trim_end().ends_with("</ListBucketResult>"))?;
+        let names: Vec<String> = xml_texts(xml, "Key").map(object_name).collect();
+        let sizes: Vec<usize> = xml_texts(xml, "Size").map(|size| size.parse().ok()).collect::<Option<_>>()?;
+        let is_truncated = xml_texts(xml, "IsTruncated").any(|it| it == "true");
+        let next = if is_truncated { Some(xml_texts(xml, "NextContinuationToken").next()?) } else { None };
+        (names.len() == sizes.len()).then(|| Self { sizes: names.into_iter().zip(sizes).collect(), next })
+    }
+}
+
+fn object_name(key: String) -> String {
+    key.rsplit('/').next().unwrap_or_default().to_owned()
+}
+
 impl S3Location {
     /// Locates a cluster in its bucket. `variable` looks up an AWS environment variable.
     pub fn new(
-        settings: &BucketOnlySettings,
+        url: &str,
+        store: &StoreSettings,
         cluster: &str,
         variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, String> {
-        let (bucket, prefix) = split_bucket_url(&settings.url).ok_or("a bucket must be named as s3://BUCKET/PREFIX")?;
-        let address = settings.store.address(bucket, variable)?;
+        let (bucket, prefix) = split_bucket_url(url).ok_or("a bucket must be named as s3://BUCKET/PREFIX")?;
+        let address = store.address(bucket, variable)?;
         let directory = if prefix.is_empty() { cluster.to_owned() } else { format!("{prefix}/{cluster}") };
         Ok(Self { name: format!("s3://{bucket}/{directory}"), address, prefix: directory + "/" })
     }
@@ -79,7 +116,7 @@ impl S3Location {
     pub fn request(&self, request: ObjectRequest, credentials: &Credentials, now_ms: u64) -> S3Request {
         let (method, key, body, condition, bytes) = match request {
             ObjectRequest::Get { key, known, bytes } => {
-                ("GET", Some(key), Vec::new(), known.map(|etag| ("if-none-match", etag)), bytes)
+                ("GET", key, Vec::new(), known.map(|etag| ("if-none-match", etag)), bytes)
             }
             ObjectRequest::Put(key, body, condition) => {
                 let condition = match condition {
@@ -87,21 +124,29 @@ impl S3Location {
                     Condition::Absent => Some(("if-none-match", "*".to_owned())),
                     Condition::Matches(etag) => Some(("if-match", etag)),
                 };
-                ("PUT", Some(key), body, condition, 0)
+                ("PUT", key, body, condition, 0)
             }
-            ObjectRequest::Delete(key) => ("DELETE", Some(key), Vec::new(), None, 0),
-            ObjectRequest::List => ("GET", None, Vec::new(), None, 0),
+            ObjectRequest::Delete(key) => ("DELETE", key, Vec::new(), None, 0),
+            ObjectRequest::List => return self.listing(None, credentials, now_ms),
         };
-        let Self { address: BucketAddress { scheme, host, root, region }, prefix, .. } = self;
-        let (path, query) = match key {
-            Some(key) => {
-                (format!("{root}/{}", utf8_percent_encode(&format!("{prefix}{key}"), IN_PATHS)), String::new())
-            }
-            None => {
-                let prefix = utf8_percent_encode(prefix, IN_QUERIES);
-                (format!("{root}/"), format!("?delimiter=%2F&list-type=2&prefix={prefix}"))
-            }
-        };
+        let path = format!("{}/{}", self.address.root, utf8_percent_encode(&format!("{}{key}", self.prefix), IN_PATHS));
+        let mut signed = self.sign(Unsigned { method, path, query: String::new(), body, bytes }, credentials, now_ms);
+        signed.headers.extend(condition.map(|(name, value)| (name.to_owned(), value)));
+        signed
+    }
+
+    /// Builds the request for a page of keys. `token` is the [`ListedPage::next`] of the page before.
+    pub fn listing(&self, token: Option<&str>, credentials: &Credentials, now_ms: u64) -> S3Request {
+        let token = token.map(|token| format!("continuation-token={}&", utf8_percent_encode(token, IN_QUERIES)));
+        let prefix = utf8_percent_encode(&self.prefix, IN_QUERIES);
+        let query = format!("?{}delimiter=%2F&list-type=2&prefix={prefix}", token.unwrap_or_default());
+        let path = format!("{}/", self.address.root);
+        self.sign(Unsigned { method: "GET", path, query, body: Vec::new(), bytes: 0 }, credentials, now_ms)
+    }
+
+    fn sign(&self, unsigned: Unsigned, credentials: &Credentials, now_ms: u64) -> S3Request {
+        let (Unsigned { method, path, query, body, bytes }, BucketAddress { scheme, host, region, .. }) =
+            (unsigned, &self.address);
         let url = format!("{scheme}://{host}{path}{query}");
         let keys = credentials.key_pair();
         let (path, query, now_s) = (&*path, query.trim_start_matches('?'), now_ms / 1_000);
@@ -111,7 +156,7 @@ impl S3Location {
         S3Request {
             method,
             url,
-            headers: signed.into_iter().chain(condition).map(|(name, value)| (name.to_owned(), value)).collect(),
+            headers: signed.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
             timeout_ms: limited(REQUEST_MS + (bytes + body.len() as u64) / BYTES_PER_MS_MIN),
             read_bytes: limited(bytes + UNKNOWN_BYTES_MAX),
             body,
@@ -129,8 +174,7 @@ impl From<S3Response<'_>> for ObjectReply {
         let code = xml_texts(xml, "Code").next().unwrap_or_default();
         let outcome = match (status, &*code) {
             (200, "") if xml.contains("<ListBucketResult") => {
-                let name = |key: String| key.rsplit('/').next().unwrap_or_default().to_owned();
-                ObjectOutcome::Listed(xml_texts(xml, "Key").map(name).collect())
+                ObjectOutcome::Listed(xml_texts(xml, "Key").map(object_name).collect())
             }
             (200..300, "") => ObjectOutcome::Done(etag.unwrap_or_default().to_owned(), body),
             (304, _) => ObjectOutcome::Unchanged,
@@ -164,9 +208,28 @@ fn describe(status: u16, xml: &str) -> String {
 mod tests {
     use super::*;
 
+    fn location(url: &str) -> S3Location {
+        S3Location::new(url, &StoreSettings::default(), "c", |_| None).unwrap()
+    }
+
+    #[test]
+    fn a_listing_continues_with_its_token_and_is_never_taken_for_shorter() {
+        let page = "<ListBucketResult><IsTruncated>true</IsTruncated><NextContinuationToken>a+/=</NextContinuationToken>\
+            <Contents><Key>p/c/x</Key><Size>7</Size></Contents></ListBucketResult>";
+        let ListedPage { sizes, next } = ListedPage::parse(page.as_bytes()).unwrap();
+        assert_eq!(sizes, [("x".to_owned(), 7)].into());
+        let url = location("s3://b/p").listing(next.as_deref(), &Credentials::for_emulator(), 0).url;
+        assert!(url.ends_with("/?continuation-token=a%2B%2F%3D&delimiter=%2F&list-type=2&prefix=p%2Fc%2F"), "{url}");
+        for length in 0..page.len() {
+            assert_eq!(ListedPage::parse(&page.as_bytes()[..length]), None, "{length}");
+        }
+        for element in ["NextContinuationToken", "Size"] {
+            assert_eq!(ListedPage::parse(page.replace(element, "Other").as_bytes()), None, "{element}");
+        }
+    }
+
     fn signed(url: &str, request: ObjectRequest) -> S3Request {
-        let settings = BucketOnlySettings { url: url.to_owned(), max_staleness: None, store: Default::default() };
-        S3Location::new(&settings, "c", |_| None).unwrap().request(request, &Credentials::for_emulator(), 0)
+        location(url).request(request, &Credentials::for_emulator(), 0)
     }
 
     fn reply(status: u16, code: &str, retry_after: Option<&str>) -> ObjectReply {

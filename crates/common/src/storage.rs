@@ -1,4 +1,5 @@
-//! The protocol by which replicas store their state in a directory or a key-value store.
+//! The protocol by which replicas store their state in a directory or a key-value store. A bucket
+//! has an [`archive`] instead.
 //!
 //! Several instances may share the store. Values are therefore never overwritten. Each holds CRDT
 //! state, so values can be loaded and joined in any order.
@@ -20,6 +21,7 @@
 //! Each stamp has the checksum of its value, and the id of a pass has that of its plan. A damaged
 //! value leads to a [`recovery`].
 
+pub mod archive;
 pub mod bundle;
 mod catalog;
 pub mod compaction;

@@ -1,5 +1,5 @@
 //! A client for S3-compatible stores, Google Cloud Storage and Azure Blob Storage, with retries.
-//! `crate::archive` defines the objects that they hold.
+//! `dayfly_common::storage::archive` defines the objects that they hold.
 
 mod credentials;
 mod log_client;

@@ -6,7 +6,8 @@ mod permissions;
 
 use std::path::Path;
 
-pub(crate) use dayfly_common::storage::recovery::Damage;
+use dayfly_common::storage::LoadedValues;
+use dayfly_common::storage::recovery::Damage;
 use tokio::task::JoinError;
 
 pub use self::directory::DataDirectory;
@@ -20,6 +21,19 @@ pub(crate) struct Loaded {
     /// Frames to replay after the parts.
     pub writes: Vec<Vec<u8>>,
     pub broken: Vec<Damage>,
+}
+
+impl Loaded {
+    /// `name_of` returns the name by which a user finds a stored value.
+    pub(crate) fn of(loaded: LoadedValues, name_of: impl Fn(&str) -> String) -> Self {
+        let broken = loaded.damage(&name_of);
+        let chunks = loaded.parts.into_iter().chain(loaded.deltas);
+        Self {
+            parts: chunks.map(|(key, chunk)| Part { key: name_of(&key), chunk }).collect(),
+            writes: loaded.writes,
+            broken,
+        }
+    }
 }
 
 /// An error from reading or writing a checkpoint store. The message is for users and includes the

@@ -14,7 +14,7 @@ wasmtime::component::bindgen!({
 
 pub use exports::dayfly::replica::access::Pass;
 pub use exports::dayfly::replica::api::{Request, Response};
-pub(crate) use exports::dayfly::replica::bucket::LogEnd;
+pub use exports::dayfly::replica::bucket::LogEnd;
 pub use exports::dayfly::replica::calls::{Call, Reply as CallReply};
 pub use exports::dayfly::replica::checkpoint::{Part, Saved};
 pub use exports::dayfly::replica::lifecycle::{Config, Started};

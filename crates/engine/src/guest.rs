@@ -11,7 +11,7 @@ use crate::stopwatch::{TICK, thread_time};
 use crate::world::World;
 
 /// The data in the wasmtime store of one instance.
-pub(crate) struct InstanceData {
+pub struct InstanceData {
     pub(crate) world: Box<dyn World>,
     limits: Limits,
     /// The thread's CPU time shortly after the current call began. It is read at the first wasmtime

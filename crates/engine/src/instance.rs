@@ -320,7 +320,8 @@ impl Instance {
         self.lost.as_ref()
     }
 
-    fn call<T>(
+    /// Calls any function of the contract, within the instance's limits.
+    pub fn call<T>(
         &mut self,
         call: impl FnOnce(&mut Store<InstanceData>, &contract::Replica) -> wasmtime::Result<T>,
     ) -> Result<T, Lost> {

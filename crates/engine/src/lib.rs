@@ -90,6 +90,7 @@ pub use checkpoint::{CheckpointError, DataDirectory};
 pub use dayfly_amqp::Secret;
 pub use dayfly_common::metrics::{Latency, Traffic};
 pub use drive::{Watched, error_response};
+pub use guest::InstanceData;
 pub use instance::{Instance, default_config};
 pub use limits::{KeyLimits, Limits};
 pub use lost::{CallError, Cause, Lost};

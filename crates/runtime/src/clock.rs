@@ -1,76 +1,81 @@
-//! The clocks and the RNG that the host provides through WASI.
+//! The time and the randomness of the runtime.
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use dayfly_common::Rng;
 use dayfly_driver::Now;
 
-use crate::bindings::wasi::clocks::{monotonic_clock, wall_clock};
-pub use crate::bindings::wasi::random::random::get_random_u64 as random;
-
-thread_local! {
-    /// The latest reading, while a [`HeldClocks`] exists.
-    static HELD: Cell<Option<Now>> = const { Cell::new(None) };
+/// Supplies the runtime's only inputs besides its calls.
+pub trait ClockSource {
+    /// Returns the monotonic time. It must start at one second or later.
+    fn steady(&self) -> Duration;
+    /// Returns the time since the Unix epoch.
+    fn wall(&self) -> Duration;
+    /// Returns 64 random bits.
+    fn random(&mut self) -> u64;
 }
 
-/// Makes both clocks stand still until it is dropped or advanced. A turn asks for the time dozens
-/// of times, and Spin traces each call of the host.
-pub(crate) struct HeldClocks(());
+pub struct Clock {
+    source: Box<dyn ClockSource>,
+    /// The latest reading, while the clocks are held.
+    held: Option<Now>,
+}
 
-impl HeldClocks {
-    pub fn new() -> Self {
-        HELD.set(Some(now()));
-        Self(())
+impl Clock {
+    pub fn new(source: Box<dyn ClockSource>) -> Self {
+        Self { source, held: None }
+    }
+
+    /// Makes both clocks stand still until they are advanced or released. A turn asks for the time
+    /// dozens of times, and Spin traces each call of the host.
+    pub fn hold(&mut self) {
+        self.held = Some(self.now());
+    }
+
+    pub fn release(&mut self) {
+        self.held = None;
+    }
+
+    /// Moves held clocks to the present. Call it after any work that can take long.
+    pub fn advance(&mut self) {
+        if let Some(held) = &mut self.held {
+            let steady = self.source.steady();
+            *held = Now { wall: held.wall + steady.saturating_sub(held.steady), steady };
+        }
+    }
+
+    pub fn now(&self) -> Now {
+        self.held.unwrap_or_else(|| Now { wall: self.source.wall(), steady: self.source.steady() })
+    }
+
+    pub fn steady(&self) -> Duration {
+        self.held.map_or_else(|| self.source.steady(), |held| held.steady)
+    }
+
+    pub fn steady_ms(&self) -> u64 {
+        millis(self.steady())
+    }
+
+    /// Returns the Unix time in milliseconds.
+    pub fn wall_ms(&self) -> u64 {
+        millis(self.held.map_or_else(|| self.source.wall(), |held| held.wall))
+    }
+
+    /// Clears a timer, and returns true, if it is due.
+    pub fn take_due(&self, timer: &mut Option<Duration>) -> bool {
+        timer.take_if(|at| *at <= self.steady()).is_some()
+    }
+
+    pub fn random(&mut self) -> u64 {
+        self.source.random()
+    }
+
+    /// Returns a random number between 0 and 1.
+    pub fn jitter(&mut self) -> f64 {
+        Rng::new(self.random()).next_f64()
     }
 }
 
-impl Drop for HeldClocks {
-    fn drop(&mut self) {
-        HELD.set(None);
-    }
-}
-
-/// Moves held clocks to the present. Call it after any work that can take long.
-pub(crate) fn advance() {
-    if let Some(held) = HELD.take() {
-        let steady = steady();
-        HELD.set(Some(Now { wall: held.wall + steady.saturating_sub(held.steady), steady }));
-    }
-}
-
-pub(crate) fn now() -> Now {
-    Now { wall: wall(), steady: steady() }
-}
-
-/// Returns the monotonic time. It starts at one second, as `ClockReading` requires.
-pub fn steady() -> Duration {
-    HELD.get().map_or_else(|| Duration::from_nanos(monotonic_clock::now()) + Duration::from_secs(1), |it| it.steady)
-}
-
-pub(crate) fn steady_ms() -> u64 {
-    millis(steady())
-}
-
-fn wall() -> Duration {
-    if let Some(held) = HELD.get() {
-        return held.wall;
-    }
-    let time = wall_clock::now();
-    Duration::new(time.seconds, time.nanoseconds)
-}
-
-/// Returns the Unix time in milliseconds.
-pub fn wall_ms() -> u64 {
-    millis(wall())
-}
-
-/// Returns a random number between 0 and 1.
-pub(crate) fn jitter() -> f64 {
-    Rng::new(random()).next_f64()
-}
-
-/// Converts a duration to milliseconds.
 pub fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -41,7 +41,7 @@ pub enum Lookup {
 }
 
 /// The credentials of a role, and the progress of their refresh.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct RoleCredentials {
     cache: RoleCache,
     results: Vec<String>,

@@ -1,13 +1,23 @@
 //! The host runtime: every decision of a host, without I/O. Events go in and commands come out.
 //!
-//! It calls the replica through WIT imports, so it runs only as WebAssembly. The Spin guest links
-//! it, and `component/runtime` exports it to other languages. `wit/runtime` describes its commands.
+//! The Spin guest links it, and `component/runtime` exports it to other languages. `wit/runtime`
+//! describes its commands. It reaches the outside only through a [`replica::Replica`] and a
+//! [`ClockSource`].
 //!
-//! [`HostRuntime`] owns the parts in `state`. Each of the other modules adds the methods for one
-//! concern, and `turn` runs them.
+//! Each part owns its state and its methods, and borrows only the parts in later rows:
 //!
-//! A process is either `resident`, as in Node.js, or runs `on_demand`, as on Spin. `mode` chooses
-//! between the two, and `storage` between a directory and a `shared` key-value store.
+//! | parts | purpose |
+//! |---|---|
+//! | `runtime`, `turn` | the public methods, and the order of the work |
+//! | `lifecycle`, `access` | starting and stopping; origins and access tokens |
+//! | `requests`, `routes` | the queues of requests, and the routes that the host serves itself |
+//! | `watches`, `webhooks` | long polls, event streams, and the calls of triggers |
+//! | `host` | the open requests, and responses that wait for a save |
+//! | `storage`, `bucket` | checkpoints, and the log of a bucket-only cluster |
+//! | `context` | the replica with its driver, link, clock and output |
+//!
+//! A part that has news for an earlier row queues an `event`, which `turn` passes on. `mode` has
+//! the settings in which a resident process, as in Node.js, differs from one on demand, as on Spin.
 
 mod access;
 pub mod bindings {
@@ -20,37 +30,36 @@ pub mod bindings {
         generate_all,
     });
 }
-mod broker;
 mod bucket;
-mod cache;
-pub mod clock;
-mod compaction;
+mod clock;
+mod context;
 mod credentials;
+mod deltas;
+mod event;
 mod header_block;
-mod home;
+mod host;
 mod lifecycle;
 mod link;
 mod message;
 mod metrics;
 mod mode;
-mod on_demand;
-mod recovery;
+mod open_requests;
+mod output;
+mod paths;
+pub mod replica;
 mod requests;
-mod resident;
 mod routes;
 mod runtime;
 mod settings;
-mod shared;
-mod state;
 mod storage;
-mod store_client;
 mod turn;
 mod warnings;
+pub mod wasi;
 mod watches;
 mod webhooks;
 
-pub use bindings::dayfly::replica;
 pub use bindings::exports::dayfly::host::runtime as wit;
+pub use clock::ClockSource;
 pub use credentials::CredentialSource;
 pub use header_block::parse_headers;
 pub use message::{error_response, request};

@@ -6,7 +6,7 @@ use dayfly_common::http::HostError;
 use serde_json::Value;
 
 use crate::header_block::format_headers;
-use crate::replica::api::Request;
+use crate::replica::Request;
 use crate::wit;
 
 /// A response of the replica or the host, without effects.

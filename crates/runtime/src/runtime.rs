@@ -1,288 +1,271 @@
-//! The state of the runtime, and its calls into the replica.
+//! The methods through which a host reports events to the runtime.
 
-use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use dayfly_amqp::Refusal;
-use dayfly_bucket_log::ObjectOutcome;
+use dayfly_bucket_log::{ObjectOutcome, ObjectReply, S3Response, StoreKind};
+use dayfly_common::http::HostError;
+use dayfly_common::http::wait::{WaitOptions, is_not_yet};
 use dayfly_common::settings::table;
-use dayfly_driver::{Action, Driver, FrameId, Host, Watch};
-use serde_json::Value;
+use dayfly_driver::forget_lease;
 
-use crate::clock::{millis, now, steady};
-use crate::credentials::RoleCredentials;
-use crate::link::{ClusterLink, broker_route};
-use crate::message::{self, PlainResponse};
-use crate::metrics::HostCounters;
-use crate::mode::ProcessMode;
-use crate::replica::calls::{Call, Reply};
-use crate::replica::types::{Effects, Frame};
-use crate::replica::{api, calls, folding, idempotency};
+use crate::access::origins::{Origins, closed_error};
+use crate::clock::{Clock, ClockSource};
+use crate::context::Context;
+use crate::header_block::parse_headers;
+use crate::message::{PlainResponse, header, pairs};
+use crate::open_requests::OpenRequest;
+use crate::output::PendingOperation;
+use crate::paths::is_probe;
+use crate::replica::{Replica, Request};
+use crate::routes;
 use crate::settings::RuntimeSettings;
-use crate::state::access::{AccessControl, JwksOperation};
-use crate::state::budget::RequestBudget;
-use crate::state::lifecycle::LifecycleProgress;
-use crate::state::output::CommandQueue;
-use crate::state::requests::{OpenRequests, RequestTicket};
-use crate::state::storage::Storage;
-use crate::state::watches::SharedReads;
-use crate::store_client::OutcomeSlot;
-use crate::warnings::WarningCheck;
-use crate::wit::{BrokerEvent, Command, Outcome};
-
-pub struct RuntimeDriverTypes;
-
-impl Host for RuntimeDriverTypes {
-    type Frame = Frame;
-    type Body = Vec<u8>;
-    type Request = RequestTicket;
-    type Answer = (u32, PlainResponse);
-
-    fn frame_id(frame: &Frame) -> FrameId {
-        frame.id
-    }
-
-    fn body_bytes(body: &Vec<u8>) -> usize {
-        body.len()
-    }
-
-    fn frame_content(frame: &Frame) -> Option<&[u8]> {
-        Some(&frame.body)
-    }
-
-    fn body_content(body: &Vec<u8>) -> Option<&[u8]> {
-        Some(body)
-    }
-}
-
-/// The purpose of a command whose outcome the host has yet to report.
-pub enum PendingOperation {
-    Store(OutcomeSlot),
-    Jwks(JwksOperation),
-    Webhook(u64),
-    /// A step of obtaining AWS credentials.
-    Credentials,
-    /// A request to the bucket, with its id in the log.
-    Bucket(u64),
-    BucketCredentials,
-}
-
-impl PendingOperation {
-    pub(crate) fn is_for_call(&self) -> bool {
-        matches!(self, Self::Webhook(_) | Self::Credentials)
-    }
-}
+use crate::turn::Parts;
+use crate::watches::cheap_read;
+use crate::wit::{self, BrokerEvent, Caller, HomeRole, Outcome, Turn};
 
 /// Runs one replica. Call [`Self::poll`] after any other method.
 pub struct HostRuntime {
-    /// The replica's name.
-    pub name: String,
-    pub(crate) settings: RuntimeSettings,
-    pub(crate) mode: ProcessMode,
-    pub(crate) driver: Driver<RuntimeDriverTypes>,
-    pub(crate) link: ClusterLink,
-    /// The reason why the last connection failed, until the next one is established.
-    pub(crate) link_error: Option<String>,
-    pub(crate) lifecycle: LifecycleProgress,
-    pub(crate) access: AccessControl,
-    pub(crate) requests: OpenRequests,
-    pub(crate) watches: SharedReads,
-    pub(crate) storage: Storage,
-    /// Outcomes of webhook calls, which are kept until the replica is awake.
-    pub(crate) finished_calls: Vec<(u64, Result<Reply, String>)>,
-    /// Webhook calls that wait for AWS credentials.
-    pub(crate) unsigned_calls: Vec<Call>,
-    pub(crate) role: RoleCredentials,
-    pub(crate) operations: BTreeMap<u32, PendingOperation>,
-    pub(crate) commands: CommandQueue,
-    /// Whether the replica has returned new effects since the last `poll`.
-    pub(crate) has_new_effects: bool,
-    /// `next-tick`, `serve-anyone`, `quiet`, `replay` and `done-with` of the latest effects.
-    last_effects: (Option<u64>, bool, bool, bool, u64),
-    last_operation: u32,
-    /// Whether the broker was blocking publishers at the last check.
-    pub(crate) is_blocked: bool,
-    pub(crate) stall_detector: Watch,
-    pub(crate) warnings: WarningCheck,
-    pub(crate) counters: HostCounters,
+    parts: Parts,
+    origins: Origins,
 }
 
 impl HostRuntime {
-    /// Creates the runtime, and starts connecting to the broker unless it runs on demand.
-    pub fn new(settings: RuntimeSettings) -> Result<Self, String> {
-        let RuntimeSettings { values, shared, .. } = &settings;
-        let name = settings.new_name();
-        if let Some(hosts) = values.list_given(&table::TRIGGER_HOSTS) {
-            let invalid = |reason| values.reject(&table::TRIGGER_HOSTS, &format!("is invalid: {reason}"));
-            calls::allow(&hosts.join(",")).map_err(invalid)?;
-        }
-        idempotency::set_limits(shared.idempotency_ms, shared.idempotency_bytes)?;
-        if shared.hold_folding {
-            folding::hold();
-        }
-        let config = settings.config(&name, 0);
-        let budget = RequestBudget::new(config.store_bytes as usize, config.frame_bytes as usize);
-        let mut runtime = Self {
-            mode: settings.new_mode(),
-            driver: settings.new_driver(),
-            link: ClusterLink::new(&settings, name.clone())?,
-            link_error: None,
-            lifecycle: LifecycleProgress::default(),
-            access: AccessControl::new(&settings)?,
-            requests: OpenRequests::new(budget),
-            watches: SharedReads::new(),
-            storage: settings.new_storage(),
-            finished_calls: Vec::new(),
-            unsigned_calls: Vec::new(),
-            role: RoleCredentials::default(),
-            operations: BTreeMap::new(),
-            commands: CommandQueue::default(),
-            has_new_effects: false,
-            last_effects: Default::default(),
-            last_operation: 0,
-            is_blocked: false,
-            stall_detector: Watch::new(now()),
-            warnings: WarningCheck::default(),
-            counters: HostCounters::default(),
-            name,
-            settings,
+    /// Creates the runtime, and starts connecting to the broker unless it runs on demand. The
+    /// `replica` must be new.
+    pub fn new(
+        settings: RuntimeSettings,
+        replica: impl Replica + 'static,
+        clocks: impl ClockSource + 'static,
+    ) -> Result<Self, String> {
+        let origins = Origins::new(&settings);
+        let cx = Context::new(settings, Box::new(replica), Clock::new(Box::new(clocks)))?;
+        Ok(Self { parts: Parts::new(cx)?, origins })
+    }
+
+    fn cx(&mut self) -> &mut Context {
+        &mut self.parts.host.cx
+    }
+
+    /// Does the work that is due, and returns the commands to perform.
+    pub fn poll(&mut self) -> Turn {
+        self.parts.poll()
+    }
+
+    /// Returns the replica's name.
+    pub fn name(&self) -> &str {
+        &self.parts.host.cx.name
+    }
+
+    /// Returns the settings.
+    pub fn settings(&self) -> &RuntimeSettings {
+        &self.parts.host.cx.settings
+    }
+
+    /// Logs a message, if `log-level` includes its level.
+    pub fn log(&mut self, level: &str, message: impl Into<String>) {
+        self.cx().log(level, message);
+    }
+
+    /// Reports that the bucket is a home, such as a Durable Object. Call this before the first
+    /// `poll`.
+    pub fn use_home(&mut self, role: HomeRole) {
+        let Some(access) = self.cx().link.bucket() else { return };
+        access.link.log.store = match role {
+            HomeRole::Reader => StoreKind::RemoteHome,
+            HomeRole::Owner => StoreKind::SharedHome,
+            HomeRole::OnlyWriter => StoreKind::ExclusiveHome,
         };
-        runtime.begin();
-        Ok(runtime)
+        self.origins.trusts_host = true;
     }
 
-    /// Applies the effects of a call into the replica.
-    pub(crate) fn take(&mut self, effects: Effects) {
-        (self.last_effects, self.has_new_effects) = (lasting_effects(&effects), true);
-        let Effects { frames, next_tick, serve_anyone, quiet, started_anew, replay, done_with } = effects;
-        let effects =
-            dayfly_driver::Effects { frames, next_tick, serve_anyone, quiet, started_anew, replay, done_with };
-        self.driver.take(effects, now());
-        self.perform_actions();
-        if started_anew {
-            self.note_reset();
+    /// Returns the response to `caller` if the API is closed to it.
+    pub fn closed_error(&self, caller: Caller) -> Option<HostError> {
+        closed_error(self.settings(), caller)
+    }
+
+    /// Handles a request. Returns its response, unless a command will carry it.
+    pub fn request(&mut self, id: u32, caller: Caller, mut request: Request) -> Option<wit::Response> {
+        forget_lease(&mut request.headers);
+        let waits = WaitOptions::of((&request.method, &request.path), pairs(&request.headers));
+        let is_plain = caller == Caller::Trusted && !waits.stream && !waits.is_fresh;
+        let response = is_plain.then(|| self.read_now(&request)).flatten();
+        let response = response.or_else(|| self.queue(id, caller, request, waits).err());
+        self.parts.dispatch();
+        response.map(|response| response.into_wit(id))
+    }
+
+    /// Returns `None` if the read must be queued. Repeating it then is harmless.
+    fn read_now(&mut self, request: &Request) -> Option<PlainResponse> {
+        if !self.parts.queue.can_read_now(&self.parts.host, request) {
+            return None;
         }
+        let (response, after) = self.cx().invoke(request);
+        self.parts.dispatch();
+        let is_final = !self.cx().has_new_effects && after.is_none() && !is_not_yet(response.status, &response.body);
+        is_final.then_some(response)
     }
 
-    /// Calls `api.invoke`, and returns the response with the frame that it must wait for.
-    pub(crate) fn invoke(&mut self, request: &api::Request) -> (PlainResponse, Option<FrameId>) {
-        let api::Response { status, headers, body, after, effects } = api::invoke(request);
-        // Most reads repeat the previous effects. Skipping those saves reading the clocks.
-        if !effects.frames.is_empty() || effects.started_anew || lasting_effects(&effects) != self.last_effects {
-            self.take(effects);
+    /// The error is the response to a request that is not queued.
+    fn queue(
+        &mut self,
+        id: u32,
+        caller: Caller,
+        request: Request,
+        mut waits: WaitOptions,
+    ) -> Result<(), PlainResponse> {
+        let Parts { host, queue, access, .. } = &mut self.parts;
+        if let Some(seconds) = host.cx.settings.values.number_given(&table::MAX_WAIT_SECONDS) {
+            waits.timeout = waits.timeout.map(|timeout| timeout.min(Duration::from_secs(seconds)));
         }
-        (PlainResponse { status, headers, body: body.into() }, after)
-    }
-
-    /// Returns when the replica wants its next tick, in Unix milliseconds.
-    pub(crate) fn next_tick(&self) -> Option<u64> {
-        self.last_effects.0
-    }
-
-    pub(crate) fn status(&mut self) -> Value {
-        let (response, _) = self.invoke(&message::request("GET".to_owned(), "/v1/status".to_owned(), Vec::new()));
-        serde_json::from_slice(&response.body).unwrap_or_default()
-    }
-
-    pub(crate) fn perform_actions(&mut self) {
-        while let Some(action) = self.driver.next_action() {
-            match action {
-                Action::ServeAnyone(serves) => self.link.serve_anyone(serves),
-                Action::Publish(frames) => {
-                    self.link.remote().into_iter().for_each(|link| link.set_replayed(self.driver.replayed()));
-                    frames
-                        .iter()
-                        .for_each(|it| self.counters.traffic.note_sent::<&str>(&broker_route(&it.route), &it.body));
-                    self.publish(frames);
-                }
-                Action::Acknowledge(tags) => self.link.acknowledge(&tags),
-                Action::Answer((id, response)) => self.respond_once_stored(id, response),
-                Action::Unconfirmed((id, response)) => self.respond_unconfirmed(id, response),
-            }
+        let origin = self.origins.admit(caller, &request, &host.cx.settings)?;
+        let open = OpenRequest::new(&host.cx, request, waits, origin);
+        let closed = closed_error(&host.cx.settings, caller).filter(|_| !is_probe(&open.request.path));
+        let immediate = || routes::immediate_response(host, &open.request, access.needs_token);
+        if let Some(response) = closed.map(Into::into).or_else(immediate) {
+            return Err(open.with_cors(response));
         }
+        host.open.insert(&host.cx, id, open)?;
+        if caller == Caller::Trusted {
+            queue.enqueue(host, id)
+        } else {
+            access.authorize(host, queue, id)
+        }
+        Ok(())
     }
 
-    /// Drops the work that depends on the state, which the replica has discarded.
-    fn note_reset(&mut self) {
-        let message = match self.link {
-            ClusterLink::Bucket(_) => "the replica has discarded its state, and is loading the database again",
-            _ => "the replica was frozen for longer than the retention period, and is bootstrapping again",
-        };
-        self.log("warn", message);
-        self.fail_unstored_outputs();
-        self.end_subscriptions();
-        // The replica may reuse the ids of calls.
-        self.operations.retain(|_, operation| !operation.is_for_call());
-        self.unsigned_calls.clear();
-        self.finished_calls.clear();
-        self.await_bootstrap(steady());
+    /// Abandons a request or stream.
+    pub fn cancel(&mut self, id: u32) {
+        let Parts { host, queue, .. } = &mut self.parts;
+        host.open.remove(&mut host.cx, id);
+        queue.forget(id);
+        self.parts.dispatch();
     }
 
-    /// Makes requests wait for the bootstrap, until `fill-ms` after `since`.
-    pub(crate) fn await_bootstrap(&mut self, since: Duration) {
-        let wait = Duration::from_millis(self.settings.values.number(&table::FILL_MS));
-        self.requests.bootstrap_deadline = Some(since + wait);
+    /// Pauses or resumes a stream whose client reads slowly.
+    pub fn pause_stream(&mut self, id: u32, paused: bool) {
+        self.parts.watches.pause_stream(&mut self.parts.host, id, paused);
     }
 
-    /// Queues a command that takes an operation id.
-    pub(crate) fn begin_operation(&mut self, operation: PendingOperation, command: impl FnOnce(u32) -> Command) {
-        self.last_operation = self.last_operation.wrapping_add(1);
-        self.operations.insert(self.last_operation, operation);
-        self.commands.push(command(self.last_operation));
+    /// Starts tracking the result of a `GET`, and returns the id under which it is reported.
+    pub fn track_read(&mut self, target: String) -> u64 {
+        self.parts.watches.reads.track(&mut self.parts.host.cx, target)
+    }
+
+    /// Stops tracking a read. Unknown ids are ignored.
+    pub fn untrack_read(&mut self, id: u64) {
+        self.parts.watches.reads.untrack(&mut self.parts.host.cx, id);
+    }
+
+    /// Returns the tracked reads that may have changed, or `None` if a read would have to wait.
+    pub fn outdated_reads(&mut self) -> Option<Vec<u64>> {
+        let (Parts { host, queue, watches, .. }, probe) = (&mut self.parts, cheap_read());
+        let outdated = queue.can_read_now(host, &probe).then(|| watches.reads.take_outdated(&mut host.cx, &probe));
+        self.parts.dispatch();
+        outdated.flatten()
     }
 
     /// Reports the result of an operation. Unknown ids are ignored.
     pub fn complete(&mut self, id: u32, outcome: Outcome) {
-        match self.operations.remove(&id) {
+        let Parts { host, queue, access, webhooks, .. } = &mut self.parts;
+        let cx = &mut host.cx;
+        match cx.commands.operations.remove(&id) {
             Some(PendingOperation::Store(slot)) => slot.set(Some(outcome)),
-            Some(PendingOperation::Jwks(operation)) => self.continue_jwks(operation, outcome),
-            Some(PendingOperation::Webhook(call)) => self.finish_call(call, outcome),
-            Some(PendingOperation::Credentials) => self.sign_calls(Some(outcome)),
+            Some(PendingOperation::Jwks(operation)) => access.complete(host, queue, operation, outcome),
+            Some(PendingOperation::Webhook(call)) => webhooks.finish(cx, call, outcome),
+            Some(PendingOperation::Credentials) => webhooks.sign(cx, Some(outcome)),
             Some(PendingOperation::Bucket(number)) => {
-                self.finish_bucket_request(number, ObjectOutcome::Failed(outcome.into_error()).into());
+                finish_bucket_request(cx, number, ObjectOutcome::Failed(outcome.into_error()).into());
             }
-            Some(PendingOperation::BucketCredentials) => self.sign_bucket_requests(Some(outcome)),
-            None => {}
+            Some(PendingOperation::BucketCredentials) if let Some(access) = cx.link.bucket() => {
+                access.sign(Some(outcome), &mut cx.commands, &cx.clock);
+            }
+            Some(PendingOperation::BucketCredentials) | None => {}
         }
+        self.parts.dispatch();
+    }
+
+    /// Reports the response to a `fetch`, with one `name: value` per line of `headers`.
+    pub fn complete_fetch(&mut self, id: u32, status: u16, headers: &str, body: Vec<u8>) {
+        let headers = parse_headers(headers).unwrap_or_default();
+        let [location, etag, date, retry_after] =
+            ["location", "etag", "date", "retry-after"].map(|name| header(&headers, name));
+        let Some(&PendingOperation::Bucket(number)) = self.cx().commands.operations.get(&id) else {
+            return self.complete(id, Outcome::Fetched((status, location.map(str::to_owned), body)));
+        };
+        self.cx().commands.operations.remove(&id);
+        finish_bucket_request(self.cx(), number, S3Response { status, etag, date, retry_after, body }.into());
     }
 
     /// Reports events of the broker connection, in order.
     pub fn report(&mut self, events: Vec<BrokerEvent>) {
-        if !events.is_empty() {
-            self.storage.note_broker_message();
+        let cx = &mut self.parts.host.cx;
+        if let Some(store) = self.parts.host.storage.shared().filter(|_| !events.is_empty()) {
+            store.missed.note_heard(cx.clock.steady());
         }
-        if let Some(link) = self.link.remote() {
-            link.handle(events, millis(steady()));
+        if let Some(link) = cx.link.remote() {
+            link.handle(events, cx.clock.steady_ms());
         }
     }
 
     /// Ends the broker connection, or the attempt to open it, for a reason that the host explains.
     pub fn fail_connection(&mut self, reason: Refusal) {
-        if let Some(link) = self.link.remote() {
-            link.fail(reason, millis(steady()));
+        let Context { link, clock, .. } = self.cx();
+        if let Some(link) = link.remote() {
+            link.fail(reason, clock.steady_ms());
         }
     }
 
-    /// Returns the settings.
-    pub fn settings(&self) -> &RuntimeSettings {
-        &self.settings
-    }
-
-    /// Logs a message, if `log-level` includes its level.
-    pub fn log(&mut self, level: &str, message: impl Into<String>) {
-        if self.settings.logs(level) {
-            self.commands.push(Command::Log((level.to_owned(), message.into())));
+    /// Reports the address from which the instance reaches the broker.
+    pub fn note_local_address(&mut self, address: IpAddr) {
+        if let Some(store) = self.parts.host.storage.shared() {
+            store.siblings.local_address = address.to_string();
         }
     }
-}
 
-impl Outcome {
-    /// Returns the error for an outcome other than the expected one.
-    pub(crate) fn into_error(self) -> String {
-        if let Self::Failed(reason) = self { reason } else { "the host reported the wrong kind of outcome".to_owned() }
+    /// Reports that an invocation has begun, and may run for this long.
+    pub fn begin_invocation(&mut self, remaining_ms: u64) {
+        self.parts.startup.hurry();
+        self.parts.lifecycle.begin_invocation(&mut self.parts.host.cx, remaining_ms);
+    }
+
+    /// Reports that the invocation's handler has finished.
+    pub fn end_invocation(&mut self) {
+        self.parts.lifecycle.end_invocation(&mut self.parts.host.cx);
+    }
+
+    /// Flushes the writes and suspends the replica.
+    pub fn suspend(&mut self, timeout: Duration) {
+        self.parts.lifecycle.suspend(timeout);
+    }
+
+    /// Flushes the writes and leaves the cluster.
+    pub fn leave(&mut self, timeout: Duration) {
+        self.parts.lifecycle.leave(&mut self.parts.host, timeout);
+        self.parts.dispatch();
+    }
+
+    /// Returns how long the host may stop serving this instance, to leave new requests to its
+    /// siblings. Their frames then arrive together, which is much cheaper than one by one.
+    pub fn standby_time(&self) -> Option<Duration> {
+        let host = &self.parts.host;
+        let has_work = !host.open.is_empty()
+            || !host.cx.commands.operations.is_empty()
+            || host.cx.driver.unsettled() > 0
+            || host.storage.is_in_compaction_step();
+        host.storage.standby_left(host.cx.clock.steady()).filter(|_| !has_work && host.is_serving())
+    }
+
+    /// Returns whether requests would wait for the store or fail. Waits for the broker do not
+    /// count, because they have their own timeouts.
+    pub fn is_stalled(&self) -> bool {
+        self.parts.host.storage.is_loading() || self.parts.host.cx.has_stopped()
     }
 }
 
-fn lasting_effects(effects: &Effects) -> (Option<u64>, bool, bool, bool, u64) {
-    (effects.next_tick, effects.serve_anyone, effects.quiet, effects.replay, effects.done_with)
+fn finish_bucket_request(cx: &mut Context, number: u64, reply: ObjectReply) {
+    if let Some(access) = cx.link.bucket() {
+        access.link.log.complete(number, reply, cx.clock.now());
+    }
 }

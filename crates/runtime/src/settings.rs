@@ -5,16 +5,17 @@ use std::time::Duration;
 
 use dayfly_amqp::session::{BrokerAddress, BrokerAddresses, LinkSettings};
 use dayfly_amqp::{Bounds, Hints, Names};
+use dayfly_bucket_log::S3Location;
 use dayfly_common::http::confirm::{ConfirmRules, Confirmation};
-use dayfly_common::settings::{ProviderSettings, ReplicaSettings, SettingValues, table};
+use dayfly_common::settings::{ProviderSettings, ReplicaSettings, SettingValues, StoreSettings, table};
 use dayfly_common::short::ShortSettings;
 use dayfly_driver::{
     BOOTSTRAP_MS, BootstrapFallback, CONFIRM_MAX, GRANT_MARGIN_MS, Grant, Lease, Policy, SETTLE_MAX, SKEW_MS,
 };
 
-use crate::clock::{millis, random, wall_ms};
+use crate::clock::{Clock, millis};
 use crate::credentials::CredentialSource;
-use crate::replica::lifecycle::Config;
+use crate::replica::Config;
 use crate::wit::Transport;
 
 /// How long the replica may run for its start, or for a request outside an invocation.
@@ -91,9 +92,30 @@ impl RuntimeSettings {
         Ok(Self { provider: ProviderSettings::new(&values)?, values, shared, confirm_rules, platform, short })
     }
 
+    /// Returns the setting `data` if it is the URL of a bucket.
+    pub(crate) fn data_bucket(&self) -> Option<&str> {
+        self.shared.durability.data.as_deref().filter(|data| data.contains("://"))
+    }
+
+    /// Returns the place of this cluster in the bucket at `url`, and the credentials for it.
+    pub(crate) fn locate_bucket(&self, url: &str) -> Result<(S3Location, CredentialSource), String> {
+        let store = StoreSettings::new(&self.values)?;
+        let credentials = match (&store.credentials, &self.platform.credentials) {
+            (Some(own), _) => CredentialSource::Fixed(Ok(own.clone())),
+            (None, CredentialSource::Fixed(Err(reason))) => return Err(reason.clone()),
+            (None, source) => source.clone(),
+        };
+        let variable = |name: &str| self.platform.bucket_variables.get(name).cloned();
+        Ok((S3Location::new(url, &store, &self.shared.cluster, variable)?, credentials))
+    }
+
+    pub(crate) fn is_on_demand(&self) -> bool {
+        self.platform.process == ProcessModel::OnDemand
+    }
+
     /// Returns whether instances keep each write in a key-value store that they share.
     pub fn shares_store(&self) -> bool {
-        self.platform.process == ProcessModel::OnDemand && self.confirm_rules.can_store
+        self.is_on_demand() && self.confirm_rules.can_store
     }
 
     /// Returns whether, by default, a response is sent only after the state that it shows is
@@ -104,8 +126,10 @@ impl RuntimeSettings {
 
     /// Returns whether `log-level` includes messages of this level.
     pub(crate) fn logs(&self, level: &str) -> bool {
+        // A platform that runs instances on demand filters the log itself.
+        let default = if self.is_on_demand() { "info" } else { "warn" };
         let rank = |level| ["off", "error", "warn"].iter().position(|it| *it == level).unwrap_or(usize::MAX);
-        rank(level) <= rank(self.values.text_given(&table::LOG_LEVEL).unwrap_or(self.default_log_level()))
+        rank(level) <= rank(self.values.text_given(&table::LOG_LEVEL).unwrap_or(default))
     }
 
     /// Returns `config.bootstrap-ms`, given the number of peers that can serve the bootstrap and
@@ -115,11 +139,11 @@ impl RuntimeSettings {
         fallback.bootstrap_ms(Some(servers), BOOTSTRAP_MS)
     }
 
-    pub(crate) fn link(&self, url: &str, read: AddressReader, name: String) -> Result<LinkSettings, String> {
+    pub(crate) fn link(&self, url: &str, read: AddressReader, name: String, seed: u64) -> Result<LinkSettings, String> {
         let ReplicaSettings { inbox_bytes, queue_type, .. } = self.shared;
         let log_bytes = self.shared.durability.log_bytes;
         Ok(LinkSettings {
-            addresses: BrokerAddresses::read(url, random(), read)?,
+            addresses: BrokerAddresses::read(url, seed, read)?,
             ca: self.values.text_given(&table::CA_FILE).map(str::to_owned),
             names: Names::new(&self.shared.cluster)?,
             bounds: Bounds { inbox_bytes, log_bytes, queue_type, ..Bounds::default() },
@@ -132,11 +156,11 @@ impl RuntimeSettings {
     }
 
     /// `awake_seconds` is the default of that setting.
-    pub(crate) fn policy(&self, awake_seconds: f64) -> Policy {
+    pub(crate) fn policy(&self, awake_seconds: f64, clock: &Clock) -> Policy {
         let seconds = |setting, default| Duration::from_secs_f64(self.values.seconds_given(setting).unwrap_or(default));
         Policy {
             lease: match self.short {
-                Some(_) => Lease::Granted { first: grant(None), margin_ms: GRANT_MARGIN_MS },
+                Some(_) => Lease::Granted { first: grant(None, clock), margin_ms: GRANT_MARGIN_MS },
                 None => Lease::Standing { lease_ms: millis(seconds(&table::AWAKE_SECONDS, awake_seconds)) },
             },
             confirm: CONFIRM_MAX,
@@ -171,6 +195,6 @@ impl RuntimeSettings {
 }
 
 /// Returns the grant for an invocation that ends at `until_ms`, or for work outside one.
-pub fn grant(until_ms: Option<u64>) -> Grant {
-    Grant { until_ms: until_ms.unwrap_or_else(|| wall_ms() + IMPLICIT_GRANT_MS), quiet_ms: Some(0) }
+pub fn grant(until_ms: Option<u64>, clock: &Clock) -> Grant {
+    Grant { until_ms: until_ms.unwrap_or_else(|| clock.wall_ms() + IMPLICIT_GRANT_MS), quiet_ms: Some(0) }
 }

@@ -1,265 +1,235 @@
 //! Loads and saves checkpoints, and holds output until the state that it shows is stored.
 //! `dayfly_common::storage` defines the layout and its compaction.
 
-use std::rc::Rc;
+mod client;
+mod compaction;
+mod job;
+mod layout;
+mod loading;
+mod object_client;
+mod objects;
+mod saves;
+mod shared;
+mod values;
 
-use dayfly_common::http::HostError;
-use dayfly_common::storage::{LoadedValues, recovery};
-use dayfly_driver::Disclosure;
-use serde_json::json;
+use std::time::Duration;
 
-use crate::clock::{self, now, steady};
-use crate::message::PlainResponse;
-use crate::replica::types::Frame;
-use crate::replica::{access, checkpoint, journal, shared_store};
-use crate::runtime::{HostRuntime, PendingOperation};
-use crate::state::saves::{FinishedSave, HeldOutput, LoadProgress, SaveQueue, SaveRequest, StorageJobResult};
-use crate::state::storage::Storage;
-use crate::wit::Outcome;
+use dayfly_common::storage::LoadedValues;
 
-const STATE_DROPPED: &str = "the replica dropped its state after a long freeze";
+use self::objects::Objects;
+use self::saves::SaveQueue;
+pub use self::saves::{STATE_DROPPED, SaveRequest};
+use self::shared::SharedStore;
+use self::values::Values;
+use crate::context::{Context, Phase};
+use crate::deltas::Deltas;
+use crate::event::HeldOutput;
 
-impl HostRuntime {
-    /// Starts or continues the store's jobs. Returns whether one has finished.
-    pub(crate) fn advance_storage(&mut self) -> bool {
-        self.announce_load();
-        let has_recovered = self.advance_recovery();
-        let has_finished = self.advance_saves() | self.advance_shared_store() | self.advance_compaction();
-        for (command, slot) in self.storage.saves().map(|saves| saves.client.take_commands()).unwrap_or_default() {
-            self.begin_operation(PendingOperation::Store(slot), command);
-        }
-        has_recovered || has_finished
-    }
+/// Why output cannot wait for a save.
+pub const NOT_LOADED: &str = "the replica has stopped or dropped its state";
 
-    /// Publishes frames in order.
-    pub(crate) fn publish(&mut self, frames: Vec<Frame>) {
-        match self.storage {
-            Storage::None | Storage::Directory(_) => {
-                frames.into_iter().for_each(|frame| self.link.publish(frame, None))
+pub enum Storage {
+    None,
+    /// A directory or a bucket.
+    Data(Box<SaveQueue>),
+    Shared(Box<SharedStore>),
+}
+
+impl Storage {
+    pub fn new(cx: &mut Context) -> Result<Self, String> {
+        Ok(match cx.settings.data_bucket().map(|url| cx.settings.locate_bucket(url)).transpose()? {
+            Some((location, credentials)) => {
+                Self::Data(Box::new(SaveQueue::new(Objects::new(location, credentials, cx.clock.random()), cx)))
             }
-            Storage::Shared(_) => self.publish_once_stored(frames),
-        }
-    }
-
-    /// Returns whether a request must wait until the store has been read. It is then queued again.
-    pub(crate) fn awaits_store(&mut self, id: u32) -> bool {
-        match self.storage {
-            Storage::None | Storage::Directory(_) => false,
-            Storage::Shared(_) => self.awaits_missed_writes(id),
-        }
-    }
-
-    fn announce_load(&mut self) {
-        let Some(saves) = self.storage.saves_mut() else { return };
-        if saves.announce_at().is_some_and(|at| at <= steady()) {
-            saves.request_load();
-            if self.lifecycle.pending_start.is_none() {
-                self.take(checkpoint::replay(&[], false));
+            None if cx.settings.confirm_rules.can_store && !cx.settings.is_on_demand() => {
+                Self::Data(Box::new(SaveQueue::new(Values::new(cx), cx)))
             }
+            None => Self::on_demand(cx),
+        })
+    }
+
+    /// Creates the storage of an instance that runs on demand, which is none for other processes.
+    pub fn on_demand(cx: &mut Context) -> Self {
+        cx.deltas = Deltas::default();
+        match cx.settings.shares_store() {
+            true => Self::Shared(Box::new(SharedStore::new(SaveQueue::new(Values::new(cx), cx)))),
+            false => Self::None,
         }
     }
 
-    /// Begins or continues a load or a save. Returns whether one has finished.
-    fn advance_saves(&mut self) -> bool {
-        if self.storage.saves_mut().is_some_and(SaveQueue::begin_load) {
-            self.storage.shared().into_iter().for_each(|store| store.missed.note_load(steady()));
-        }
-        let (may_save, is_shared) = (self.prepare_shared_delta(), self.storage.shared().is_some());
-        let Some(saves) = self.storage.saves_mut() else { return false };
-        if may_save && saves.has_changes_due() {
-            saves.begin_save(is_shared, self.driver.is_complete());
-        }
-        match saves.poll() {
-            None => return false,
-            Some(StorageJobResult::Unchanged(held)) => held.into_iter().for_each(|output| self.emit(output, None)),
-            Some(StorageJobResult::Saved(save)) => self.finish_save(save),
-            Some(StorageJobResult::Loaded(loaded)) if is_shared => self.finish_shared_load(loaded),
-            Some(StorageJobResult::Loaded(loaded)) => self.finish_directory_load(loaded),
-        }
-        true
-    }
-
-    /// Releases the output that has waited for a save.
-    fn finish_save(&mut self, FinishedSave { result, mut held }: FinishedSave) {
-        if let (Ok(Some(stamp)), Some(store)) = (&result, self.storage.shared()) {
-            store.siblings.last_stamp = Some(stamp.clone());
-        }
-        let (Some(saves), error) = (self.storage.saves_mut(), result.err()) else { return };
-        saves.is_behind = error.is_some();
-        if error.is_some() {
-            self.counters.store_errors += 1;
-            // Another attempt would double the wait for a store that does not respond.
-            held.append(&mut saves.held);
-        } else if saves.compaction.next_at.is_none() && saves.checkpoints.wants_step_after_save() {
-            saves.compaction.schedule();
-        }
-        let (name, earlier_error) = (saves.name, std::mem::replace(&mut saves.error, error.clone()));
-        if let (Some(reason), None) = (&error, earlier_error) {
-            self.log("error", format!("cannot save the state to {name}: {reason}"));
-        }
-        held.into_iter().for_each(|output| self.emit(output, error.as_deref()));
-    }
-
-    fn finish_directory_load(&mut self, loaded: Result<LoadedValues, String>) {
-        let is_empty = loaded.as_ref().is_ok_and(|it| it.chunks().next().is_none() && it.broken.is_empty());
-        let is_damaged = loaded.as_ref().is_ok_and(|it| !it.broken.is_empty());
-        if (is_empty || is_damaged) && self.lifecycle.pending_start.is_some() {
-            return self.abandon_start_without_broker();
-        }
-        if !is_empty && self.settings.shared.durability.log_bytes > 0 {
-            self.driver.doubt_log();
-        }
-        if let Err(reason) = self.finish_load(loaded) {
-            self.stop(Some(reason));
+    fn saves(&self) -> Option<&SaveQueue> {
+        match self {
+            Self::None => None,
+            Self::Data(saves) => Some(saves),
+            Self::Shared(store) => Some(&store.saves),
         }
     }
 
-    /// Merges the stored state, after starting the replica if its start has waited for the load.
-    pub(crate) fn finish_load(&mut self, loaded: Result<LoadedValues, String>) -> Result<(), String> {
-        let Some(saves) = self.storage.saves() else { return Ok(()) };
-        let name = saves.name;
-        let describe = |reason| format!("cannot load the state from {name}: {reason}");
-        let loaded = loaded.map_err(describe)?;
-        if let Some(bootstrap_ms) = self.lifecycle.pending_start.take() {
-            self.start_replica(bootstrap_ms)?;
+    fn saves_mut(&mut self) -> Option<&mut SaveQueue> {
+        match self {
+            Self::None => None,
+            Self::Data(saves) => Some(saves),
+            Self::Shared(store) => Some(&mut store.saves),
         }
-        if loaded.broken.is_empty() {
-            return self.merge(loaded).map_err(describe);
+    }
+
+    pub fn shared(&mut self) -> Option<&mut SharedStore> {
+        match self {
+            Self::Shared(store) => Some(store),
+            Self::None | Self::Data(_) => None,
         }
-        self.begin_recovery(loaded);
+    }
+
+    pub fn is_enabled(&self) -> bool {
+        self.saves().is_some()
+    }
+
+    pub fn is_loading(&self) -> bool {
+        self.saves().is_some_and(|saves| saves.loader.announce_at().is_some())
+    }
+
+    pub fn is_loaded(&self) -> bool {
+        self.saves().is_some_and(|saves| saves.loader.is_loaded())
+    }
+
+    pub fn is_compacting(&self) -> bool {
+        self.saves().is_some_and(|saves| saves.layout.is_compacting())
+    }
+
+    /// Returns the reason why the latest save failed.
+    pub fn error(&self) -> Option<&str> {
+        self.saves()?.error.as_deref()
+    }
+
+    /// Returns whether a write is stored before its response even if the client did not ask for
+    /// that. The process may get no time to store it afterwards.
+    pub fn stores_every_write(&self) -> bool {
+        matches!(self, Self::Shared(_))
+    }
+
+    /// Returns whether the replica's first requests wait for a compaction.
+    pub fn delays_first_requests(&self) -> bool {
+        matches!(self, Self::Shared(store) if store.saves.layout.compaction.is_overdue)
+    }
+
+    pub fn blocks_driver(&self) -> bool {
+        let is_catching_up = matches!(self, Self::Shared(store) if store.is_catching_up());
+        is_catching_up || self.is_loading() || self.saves().is_some_and(|saves| saves.is_final)
+    }
+
+    pub fn can_run_tasks(&self, cx: &Context) -> bool {
+        let is_recovery_due = self.saves().is_some_and(|saves| saves.is_recovery_due(cx));
+        cx.state.phase == Phase::Running && !self.blocks_driver() && !is_recovery_due
+    }
+
+    /// Returns whether the replica is awake, has caught up with its inbox, and is not held up here.
+    pub fn is_serving(&self, cx: &Context) -> bool {
+        self.can_run_tasks(cx) && cx.driver.is_awake() && !cx.driver.is_waking()
+    }
+
+    pub fn request_load(&mut self, now: Duration) {
+        self.saves_mut().into_iter().for_each(|saves| saves.loader.request(now));
+    }
+
+    /// Drops the result of a load. The replica has not started.
+    pub fn abandon_load(&mut self) {
+        self.saves_mut().into_iter().for_each(|saves| saves.loader.abandon());
+    }
+
+    /// Merges the stored state. With `pending_start`, the replica starts first, with this bootstrap
+    /// timeout.
+    pub fn finish_load(
+        &mut self,
+        cx: &mut Context,
+        loaded: Result<LoadedValues, String>,
+        pending_start: Option<u32>,
+    ) -> Result<(), String> {
+        let Some(saves) = self.saves_mut() else { return Ok(()) };
+        let loaded = loaded.map_err(|reason| saves.load_error(&reason))?;
+        pending_start.map_or(Ok(()), |bootstrap_ms| cx.start_replica(bootstrap_ms))?;
+        saves.finish_load(cx, loaded)?;
+        let bootstraps = pending_start.is_some_and(|bootstrap_ms| bootstrap_ms > 0) && cx.driver.is_linked();
+        self.shared().filter(|_| bootstraps).into_iter().for_each(SharedStore::begin_catch_up);
         Ok(())
     }
 
-    pub(crate) fn merge(&mut self, LoadedValues { parts, deltas, writes, .. }: LoadedValues) -> Result<(), String> {
-        let Some(checkpoints) = self.storage.saves().map(|saves| saves.checkpoints.clone()) else { return Ok(()) };
-        self.load_chunks(parts)?;
-        self.load_chunks(deltas)?;
-        clock::advance();
-        if !writes.is_empty() {
-            self.take(checkpoint::replay(&writes, false));
-        }
-        // A replica that is already running may have unsaved changes, so it saves everything.
-        let is_new = self.driver.wakes() == 0;
-        checkpoints.note_version(if is_new { checkpoint::save(u64::MAX).version } else { 0 });
-        if is_new {
-            journal::reset();
-        }
-        if access::needs_resealing()? {
-            checkpoints.replace_all();
-        }
-        if let Some(saves) = self.storage.saves_mut() {
-            saves.load = LoadProgress::Loaded;
-            saves.compaction.note_loaded(&checkpoints);
-        }
-        Ok(())
+    pub fn request_save(&mut self, request: SaveRequest) {
+        self.saves_mut().into_iter().for_each(|saves| saves.request_save(request));
     }
 
-    /// Joins what other instances have stored, such as writes that they could not publish.
-    pub(crate) fn merge_reread(&mut self, loaded: LoadedValues) {
-        let Some(saves) = self.storage.saves_mut() else { return };
-        if let Some(unloaded) = &mut saves.recovering {
-            return unloaded.extend(loaded);
-        }
-        let (checkpoints, LoadedValues { parts, deltas, writes, .. }) = (Rc::clone(&saves.checkpoints), loaded);
-        if parts.is_empty() && deltas.is_empty() && writes.is_empty() {
-            return;
-        }
-        for (key, chunk) in parts.iter().chain(&deltas) {
-            shared_store::note_part(chunk);
-            match checkpoint::load(chunk) {
-                Ok(effects) => self.take(effects),
-                // The next instance to start reports the rejected chunk.
-                Err(_) => checkpoints.preserve(key),
-            }
-        }
-        self.take(checkpoint::replay(&writes, false));
-        if self.driver.is_awake() {
-            // The heartbeat has the new state digest, which prompts peers to fetch those writes.
-            self.driver.wake(self.driver.awake_until_ms(), now());
-        }
+    /// Makes output wait for the next save. Returns it if the state cannot be saved.
+    pub fn hold(&mut self, cx: &mut Context, output: HeldOutput) -> Option<HeldOutput> {
+        self.check_reset(cx);
+        let Some(saves) = self.saves_mut().filter(|saves| saves.loader.is_loaded()) else { return Some(output) };
+        saves.hold(output);
+        None
     }
 
-    fn load_chunks(&mut self, chunks: Vec<(String, Vec<u8>)>) -> Result<(), String> {
-        for (key, chunk) in chunks {
-            match checkpoint::load(&chunk) {
-                Ok(effects) => self.take(effects),
-                Err(reason) => {
-                    // A missing cluster key is the clearer error.
-                    access::needs_resealing()?;
-                    return Err(recovery::rejected(self.value_name(&key), &reason));
-                }
-            }
+    pub fn check_reset(&mut self, cx: &mut Context) {
+        self.saves_mut().into_iter().for_each(|saves| saves.check_reset(cx));
+    }
+
+    pub fn note_disconnected(&mut self, cx: &mut Context) {
+        cx.deltas.drop_frames();
+        self.shared().into_iter().for_each(|store| store.missed.note_away(cx.clock.steady()));
+    }
+
+    /// Ends the recovery, or begins or continues a load or a save. Returns whether one has finished.
+    pub fn advance_saves(&mut self, cx: &mut Context) -> bool {
+        let Some(saves) = self.saves_mut() else { return false };
+        saves.layout.begin_pass(cx);
+        saves.loader.announce(cx);
+        if saves.advance_recovery(cx) {
+            return true;
         }
-        Ok(())
+        let was_unchanged = match self {
+            Self::None => false,
+            Self::Data(saves) => !saves.begin_load() && saves.begin_save(cx),
+            Self::Shared(store) => store.begin_job(cx),
+        };
+        was_unchanged || self.saves_mut().is_some_and(|saves| saves.poll(cx))
     }
 
-    /// Sends output now or, with `confirm=stored`, after the next save.
-    pub(crate) fn emit_once_stored(&mut self, output: HeldOutput) {
-        if self.settings.confirms_stored() { self.emit_after_save(output) } else { self.emit(output, None) }
+    /// Runs the jobs that only a shared store has. Returns whether one has finished.
+    pub fn advance_shared(&mut self, cx: &mut Context) -> bool {
+        let has_caught_up = self.shared().is_some_and(|store| store.advance_catch_up(cx));
+        let is_serving = self.is_serving(cx);
+        has_caught_up | self.shared().is_some_and(|store| store.advance(cx, is_serving))
     }
 
-    pub(crate) fn emit_after_save(&mut self, output: HeldOutput) {
-        match self.storage.saves_mut().filter(|saves| saves.load == LoadProgress::Loaded) {
-            Some(saves) => saves.held.push(output),
-            None => self.emit(output, Some("the replica has stopped or dropped its state")),
+    /// Begins or continues a step of the compaction. Returns whether a part of it has finished.
+    pub fn advance_compaction(&mut self, cx: &mut Context) -> bool {
+        let may_begin = self.may_compact(cx);
+        self.saves_mut().is_some_and(|saves| saves.advance_compaction(cx, may_begin))
+    }
+
+    /// Queues the commands of the store's jobs.
+    pub fn send_commands(&mut self, cx: &mut Context) {
+        self.saves_mut().into_iter().for_each(|saves| saves.layout.end_pass(cx));
+    }
+
+    fn may_compact(&self, cx: &Context) -> bool {
+        match self {
+            Self::None => false,
+            // This continues during the last save.
+            Self::Data(saves) => saves.is_whole(cx),
+            Self::Shared(store) => self.is_serving(cx) && !store.saves.loader.is_recovering(),
         }
     }
 
-    /// Fails the output that can no longer be saved, because the replica has discarded its state.
-    pub(crate) fn fail_unstored_outputs(&mut self) {
-        let held = self.storage.saves_mut().map(SaveQueue::note_reset).unwrap_or_default();
-        held.into_iter().for_each(|output| self.emit(output, Some(STATE_DROPPED)));
-        let mut unsaved = Vec::new();
-        self.driver.retain_responses(|(id, _)| {
-            let needs_save = self.requests.open.get(id).is_some_and(|open| open.confirmation.is_stored);
-            unsaved.extend(needs_save.then_some(*id));
-            !needs_save
-        });
-        for id in unsaved {
-            self.respond_as_replica(id, HostError::not_stored(Disclosure::Acknowledgement, STATE_DROPPED));
-        }
+    /// Returns the time of the next timer.
+    pub fn due(&self, cx: &Context) -> Option<Duration> {
+        let of_shared = if let Self::Shared(store) = self { store.due(cx, self.is_serving(cx)) } else { None };
+        let saves = self.saves()?;
+        [saves.loader.announce_at(), saves.layout.due(self.may_compact(cx)), of_shared].into_iter().flatten().min()
     }
 
-    /// Sends output, or reports the `error` that kept its state from being saved.
-    pub(crate) fn emit(&mut self, output: HeldOutput, error: Option<&str>) {
-        match (output, error) {
-            (HeldOutput::Response(id, Some(disclosure), _), Some(reason)) => {
-                self.respond_as_replica(id, HostError::not_stored(disclosure, reason));
-            }
-            (HeldOutput::Response(id, _, response), _) => self.respond(id, response),
-            (HeldOutput::Event(id, event), None) => {
-                if self.requests.open.contains_key(&id) {
-                    self.commands.push_event(id, event);
-                }
-            }
-            (HeldOutput::Event(id, _), Some(_)) => self.close_stream(id),
-            (HeldOutput::Call(call), None) if self.storage.is_loaded() || !self.settings.confirms_stored() => {
-                self.begin_call(call);
-            }
-            // The replica dropped its state during the save, and may reuse the call's id.
-            (HeldOutput::Call(_), None) => {}
-            (HeldOutput::Call(call), Some(reason)) => {
-                self.finish_call(call.id, Outcome::Failed(format!("the state could not be saved: {reason}")));
-            }
-            (HeldOutput::Step(output), None) => self.commit_compaction_step(output),
-            (HeldOutput::Step(_), Some(reason)) => self.fail_compaction(reason),
-            (HeldOutput::Save(request), None) => self.continue_with_compaction(request),
-            (HeldOutput::Save(request), error) => self.finish_save_request(request, error),
-        }
+    /// Returns how much longer an instance without other work should take no new requests.
+    pub fn standby_left(&self, now: Duration) -> Option<Duration> {
+        if let Self::Shared(store) = self { store.turns.standby_left(now) } else { None }
     }
 
-    pub(crate) fn finish_save_request(&mut self, request: SaveRequest, error: Option<&str>) {
-        match (request, error) {
-            (SaveRequest::Forced(id), None) => {
-                self.respond(id, PlainResponse::json(200, &json!({ "saved": [self.name] })));
-            }
-            (SaveRequest::Forced(id), Some(reason)) => {
-                self.respond(id, HostError::retryable("not_stored", format!("the save failed: {reason}")));
-            }
-            (SaveRequest::Periodic | SaveRequest::Final, _) => self.driver.saved(error.is_none(), now()),
-        }
-        if let (SaveRequest::Final, Some(saves)) = (request, self.storage.saves_mut()) {
-            saves.is_final = false;
-        }
+    pub fn is_in_compaction_step(&self) -> bool {
+        matches!(self, Self::Shared(store) if store.saves.layout.compaction.is_stepping)
     }
 }

@@ -1,281 +1,422 @@
-//! Runs the driver's tasks and gives each module its turn.
+//! Gives each part its turn, runs the driver's tasks, and passes events between the parts.
 
 use std::time::Duration;
 
 use dayfly_amqp::session::SessionEvent;
 use dayfly_common::driving::report_unsent;
-use dayfly_driver::{BrokerOutcome, SLEEP_MAX, Task};
+use dayfly_driver::{BrokerOutcome, SLEEP_MAX, Task, Watch};
 
-use crate::clock::{self, HeldClocks, jitter, millis, now, random, steady, steady_ms};
-use crate::replica::outbox::{self, Receipt, Verdict};
-use crate::replica::{bursts, checkpoint, inbox, leases, lifecycle, log_check, resends};
-use crate::runtime::{HostRuntime, RuntimeDriverTypes};
-use crate::state::lifecycle::RuntimePhase;
-use crate::state::saves::SaveRequest;
+use crate::access::AccessControl;
+use crate::clock::millis;
+use crate::context::{Context, DriverTypes, Phase};
+use crate::event::{Event, HeldOutput};
+use crate::host::Host;
+use crate::lifecycle::Lifecycle;
+use crate::lifecycle::on_demand::{self, OnDemandInstance};
+use crate::lifecycle::startup::Startup;
+use crate::link::ClusterLink;
+use crate::open_requests::RequestProgress;
+use crate::replica::{Receipt, Verdict};
+use crate::requests::RequestQueue;
+use crate::storage::{SaveRequest, Storage};
+use crate::warnings::Warnings;
+use crate::watches::{self, Watches};
+use crate::webhooks::Webhooks;
 use crate::wit::{Command, Turn};
+use crate::{bucket, routes};
 
 /// Maximum number of passes per `poll`, so that the host can do its I/O in between.
 const PASSES_MAX: usize = 16;
 /// A shorter `poll` still counts as the broker's time, so that timeouts expire under steady load.
 const LONG_WORK: Duration = Duration::from_millis(100);
 
-impl HostRuntime {
-    /// Does the work that is due, and returns the commands to perform.
-    pub fn poll(&mut self) -> Turn {
-        let _clocks = HeldClocks::new();
-        let began = now();
-        let pause = self.stall_detector.gap(began);
-        let was_paused = pause.is_some();
-        pause.filter(|_| self.driver.is_awake()).into_iter().for_each(|length| self.counters.note_pause(length));
-        self.stall_detector.expect(Duration::ZERO, began);
-        if let Some(link) = self.link.remote() {
-            if self.driver.is_linked() && was_paused {
-                link.probe(millis(began.steady));
-            }
-            link.tick(millis(began.steady));
-            if self.driver.check_confirms(link.blocked().is_some(), began) {
-                link.fail_unconfirmed(millis(began.steady));
-            }
+pub struct Parts {
+    pub host: Host,
+    pub queue: RequestQueue,
+    pub watches: Watches,
+    pub webhooks: Webhooks,
+    pub access: AccessControl,
+    pub startup: Startup,
+    pub lifecycle: Lifecycle,
+    /// Present if the process runs on demand.
+    instance: Option<OnDemandInstance>,
+    warnings: Warnings,
+    stall_detector: Watch,
+}
+
+impl Parts {
+    pub fn new(mut cx: Context) -> Result<Self, String> {
+        let (mut access, now) = (AccessControl::new(&mut cx)?, cx.clock.now());
+        let instance = cx.settings.is_on_demand().then(OnDemandInstance::default);
+        if instance.is_some() {
+            cx.state.phase = Phase::Idle
+        } else {
+            access.connect_after_local_keys(&mut cx)
         }
+        Ok(Self {
+            host: Host::new(cx)?,
+            queue: RequestQueue::new(now.steady),
+            watches: Watches::new(now.steady),
+            webhooks: Webhooks::default(),
+            access,
+            startup: Startup::default(),
+            lifecycle: Lifecycle::default(),
+            instance,
+            warnings: Warnings::default(),
+            stall_detector: Watch::new(now),
+        })
+    }
+
+    pub fn poll(&mut self) -> Turn {
+        self.host.cx.clock.hold();
+        let began = self.host.cx.clock.steady();
+        let was_paused = self.check_link();
         self.handle_link_events();
-        if was_paused && self.is_serving() {
+        if was_paused && self.host.is_serving() {
             // The first call after a long pause resets the replica. If that call were a client's
             // request, it would run on the empty state instead of waiting for the bootstrap.
-            self.status();
+            self.step(|it| it.host.cx.status());
         }
-        let is_finished = (0..PASSES_MAX).any(|_| !self.commands.is_full() && !self.run_pass());
+        let is_finished = (0..PASSES_MAX).any(|_| !self.host.cx.commands.is_full() && !self.run_pass());
+        let cx = &mut self.host.cx;
         // These come first, because the host releases its sockets on `stopped`.
-        let for_broker = self.link.remote().map(|link| link.take_commands()).unwrap_or_default();
+        let for_broker = cx.link.remote().map(|link| link.take_commands()).unwrap_or_default();
         let mut commands = Vec::from_iter(for_broker.into_iter().map(Command::Broker));
-        let is_finished = is_finished && !self.commands.is_full();
-        self.commands.take_turn(&mut commands);
-        self.discount_own_work(began.steady);
+        let is_finished = is_finished && !cx.commands.is_full();
+        cx.commands.take_turn(&mut commands);
+        discount_own_work(cx, began);
         let timeout = if is_finished { self.timeout() } else { Some(Duration::ZERO) };
-        self.has_new_effects = false;
+        self.host.cx.has_new_effects = false;
+        self.host.cx.clock.release();
         let timeout_ms = timeout.map(|time| u32::try_from(time.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX));
         Turn { commands, timeout_ms }
     }
 
-    /// Keeps a long `poll`, such as one that merges the database, from counting against the broker.
-    fn discount_own_work(&mut self, began: Duration) {
-        let busy = steady() - began;
-        if let Some(link) = self.link.remote().filter(|_| busy >= LONG_WORK) {
-            link.note_busy(millis(busy));
-            self.driver.note_busy(busy, now());
+    /// Runs the link's timers, and probes it after a pause of the process. Returns whether there
+    /// was one.
+    fn check_link(&mut self) -> bool {
+        let Context { driver, link, counters, clock, .. } = &mut self.host.cx;
+        let now = clock.now();
+        let pause = self.stall_detector.gap(now);
+        pause.filter(|_| driver.is_awake()).into_iter().for_each(|length| counters.note_pause(length));
+        self.stall_detector.expect(Duration::ZERO, now);
+        if let Some(link) = link.remote() {
+            if driver.is_linked() && pause.is_some() {
+                link.probe(millis(now.steady));
+            }
+            link.tick(millis(now.steady));
+            if driver.check_confirms(link.blocked().is_some(), now) {
+                link.fail_unconfirmed(millis(now.steady));
+            }
+        }
+        pause.is_some()
+    }
+
+    /// Runs a part's work, and handles its events before any other work.
+    fn step<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let result = work(self);
+        self.dispatch();
+        result
+    }
+
+    /// Gives each part a turn. Returns whether that has created more work.
+    fn run_pass(&mut self) -> bool {
+        self.queue.admit(&mut self.host);
+        self.run_tasks();
+        if self.host.cx.commands.is_full() {
+            return true;
+        }
+        if self.host.is_serving() {
+            self.serve();
+        }
+        self.expire_requests();
+        self.access.advance(&mut self.host.cx);
+        let has_worked = self.advance_bucket() | self.advance_storage();
+        if has_worked {
+            self.host.cx.clock.advance();
+        }
+        has_worked | self.advance_lifecycle() | self.handle_link_events() | self.queue.admit(&mut self.host)
+    }
+
+    /// Does the work that needs a replica that is awake and up to date.
+    fn serve(&mut self) {
+        self.queue.resume_waiting(&mut self.host);
+        if self.queue.has_polls() {
+            while self.step(|it| it.queue.run_poll(&mut it.host, &mut it.watches)) {}
+        }
+        if !self.watches.is_empty() {
+            // After a pause of the process, a client whose token has expired must not get an update.
+            self.expire_requests();
+            self.step(|it| it.watches.notify(&mut it.host));
+        }
+        self.step(|it| it.webhooks.run(&mut it.host.cx, &mut it.host.storage));
+        self.step(|it| it.warnings.check_status(&mut it.host.cx));
+    }
+
+    /// Finishes the requests that have timed out, or that the replica has abandoned.
+    fn expire_requests(&mut self) {
+        self.step(|it| it.queue.fail_abandoned(&mut it.host));
+        while let Some(id) = self.host.open.pop_due_timer(self.host.cx.clock.steady()) {
+            self.step(|it| match it.host.open.get(id).map(|open| &open.progress) {
+                Some(&RequestProgress::Waking { until }) => routes::wake::continue_stream(&mut it.host, id, until),
+                _ => watches::handle_timer(&mut it.host, id),
+            });
         }
     }
 
-    /// Gives each module a turn. Returns whether that has created more work.
-    fn run_pass(&mut self) -> bool {
-        self.admit_requests();
-        self.run_tasks();
-        if self.commands.is_full() {
-            return true;
+    fn advance_bucket(&mut self) -> bool {
+        let mut has_run = false;
+        while self.step(|it| bucket::run_next_task(&mut it.host.cx, it.watches.has_subscribers())) {
+            has_run = true;
         }
-        if self.is_serving() {
-            self.serve_deferred_requests();
-            self.notify_watchers();
-            self.run_webhooks();
-            self.log_status_warnings();
+        has_run
+    }
+
+    fn advance_storage(&mut self) -> bool {
+        let mut has_finished = false;
+        for advance in [Storage::advance_saves, Storage::advance_shared, Storage::advance_compaction] {
+            has_finished |= self.step(|it| advance(&mut it.host.storage, &mut it.host.cx));
         }
-        self.expire_requests();
-        if self.access.reread_at.take_if(|at| *at <= steady()).is_some() {
-            self.read_stored_jwks();
-        }
-        let has_worked = self.advance_bucket() | self.advance_storage();
-        if has_worked {
-            clock::advance();
-        }
-        has_worked | self.advance_mode() | self.advance_lifecycle() | self.handle_link_events() | self.admit_requests()
+        self.host.storage.send_commands(&mut self.host.cx);
+        has_finished
+    }
+
+    fn advance_lifecycle(&mut self) -> bool {
+        let is_unused = self.is_unused();
+        let has_left = self.step(|it| it.instance.as_mut().is_some_and(|own| own.advance(&mut it.host, is_unused)));
+        has_left
+            | self.startup.advance(&mut self.host, |host| self.queue.has_arrivals(host))
+            | self.step(|it| it.lifecycle.advance(&mut it.host, it.startup.began, it.queue.has_unserved()))
+    }
+
+    /// Returns whether the replica is running without a request.
+    fn is_unused(&self) -> bool {
+        self.host.open.is_empty() && !self.queue.has_unserved() && self.host.is_serving()
     }
 
     fn timeout(&mut self) -> Option<Duration> {
-        let (now, is_serving) = (now(), self.is_serving());
+        let (now, is_serving) = (self.host.cx.clock.now(), self.host.is_serving());
+        let of_link = match &mut self.host.cx.link {
+            ClusterLink::Remote(link) => link.next_tick_ms().map(Duration::from_millis),
+            ClusterLink::Bucket(access) => access.link.due(&self.host.cx.driver),
+            ClusterLink::Solo(_) => None,
+        };
+        let Host { cx, storage, open } = &self.host;
         let times = [
-            self.driver.due(now).filter(|_| self.can_run_tasks()).map(|due| due.min(now.steady + SLEEP_MAX)),
-            self.link.remote().and_then(|link| link.next_tick_ms()).map(Duration::from_millis),
-            self.link.bucket().and_then(|access| access.link.due(&self.driver)),
-            self.requests.next_timer(),
-            self.deferred_requests_due().filter(|_| is_serving),
+            cx.driver.due(now).filter(|_| self.host.can_run_tasks()).map(|due| due.min(now.steady + SLEEP_MAX)),
+            of_link,
+            open.next_timer(),
+            self.queue.due(&self.host).filter(|_| is_serving),
             self.watches.due().filter(|_| is_serving),
-            self.storage.due(is_serving),
-            self.compaction_due(),
-            self.mode_due(),
-            self.access.reread_at,
+            storage.due(cx),
+            self.startup.due(cx),
+            self.instance.as_ref().and_then(|instance| instance.due(self.is_unused())),
+            self.access.due(),
         ];
-        let due = times.into_iter().flatten().min().filter(|_| self.lifecycle.phase != RuntimePhase::Stopped)?;
+        let due = times.into_iter().flatten().min().filter(|_| cx.state.phase != Phase::Stopped)?;
         let timeout = due.saturating_sub(now.steady);
         self.stall_detector.expect(timeout, now);
         Some(timeout)
     }
 
-    pub(crate) fn can_run_tasks(&self) -> bool {
-        self.lifecycle.phase == RuntimePhase::Running && !self.storage.blocks_driver() && !self.is_recovery_due()
-    }
-
-    /// Returns whether the replica is awake and has caught up with its inbox.
-    pub(crate) fn is_serving(&self) -> bool {
-        self.can_run_tasks() && self.driver.is_awake() && !self.driver.is_waking()
-    }
-
     fn run_tasks(&mut self) {
-        while self.can_run_tasks() && !self.commands.is_full() {
-            let task = self.driver.next(now());
-            self.perform_actions();
+        while self.host.can_run_tasks() && !self.host.cx.commands.is_full() {
+            let task = self.host.cx.driver.next(self.host.cx.clock.now());
+            self.step(|it| it.host.cx.perform_actions());
+            let Host { cx, open, .. } = &mut self.host;
             let Some(task) = task else {
-                if let Some(link) = self.link.remote().filter(|_| !self.driver.is_reading_log()) {
+                if let Some(link) = cx.link.remote().filter(|_| !cx.driver.is_reading_log()) {
                     link.stop_reading_log();
                 }
                 return;
             };
             if matches!(task, Task::Receive(_) | Task::Replay(..) | Task::Settle(_) | Task::Tick) {
-                self.requests.retry_blocked_writes();
+                open.retry_blocked_writes(cx);
             }
-            self.run_task(task);
-            clock::advance();
+            self.step(|it| it.run_task(task));
+            self.host.cx.clock.advance();
         }
     }
 
-    fn run_task(&mut self, task: Task<RuntimeDriverTypes>) {
+    fn run_task(&mut self, task: Task<DriverTypes>) {
+        let Host { cx, storage, .. } = &mut self.host;
         match task {
-            Task::Tick => self.take(lifecycle::tick()),
-            Task::Wake(until_ms) => self.take(lifecycle::wake(until_ms)),
-            Task::Suspend => self.take(lifecycle::suspend()),
-            Task::Leave => self.take(lifecycle::leave()),
-            Task::Settle(receipts) => {
-                self.counters.traffic.note_settled(&receipts);
-                self.take(outbox::settle(&Vec::from_iter(receipts.iter().map(wit_receipt))));
-                if self.driver.awaits_resends() {
-                    self.driver.follow_resends(resends::latest());
-                }
-            }
-            Task::Receive(bodies) => self.take(inbox::receive(&bodies)),
-            Task::Replay(bodies, end) => {
-                bodies.iter().for_each(|body| self.counters.traffic.replayed.add(body));
-                let effects = checkpoint::replay(&bodies, end);
-                match crate::replica::access::needs_resealing() {
-                    Ok(_) => self.take(effects),
-                    Err(reason) => self.stop(Some(reason)),
-                }
-            }
-            Task::Invoke(ticket) => self.serve(ticket.redeem()),
-            Task::Reconnected => leases::reconnected(),
-            Task::DoubtLog => self.take(log_check::doubt()),
-            Task::SendBurst => self.take(bursts::send()),
+            Task::Tick => cx.call(|replica| replica.tick()),
+            Task::Wake(until_ms) => cx.call(|replica| replica.wake(until_ms)),
+            Task::Suspend => cx.call(|replica| replica.suspend()),
+            Task::Leave => cx.call(|replica| replica.leave()),
+            Task::Settle(receipts) => settle(cx, &receipts),
+            Task::Receive(bodies) => cx.call(|replica| replica.receive(&bodies)),
+            Task::Replay(bodies, is_end) => replay(cx, &bodies, is_end),
+            Task::Invoke(ticket) => self.queue.serve(&mut self.host, &mut self.watches, ticket.redeem()),
+            Task::Reconnected => cx.replica.reconnected(),
+            Task::DoubtLog => cx.call(|replica| replica.doubt_log()),
+            Task::SendBurst => cx.call(|replica| replica.send_burst()),
             Task::CountUnsent => {
-                let status = self.status();
-                report_unsent(&mut self.driver, &status, now());
+                let status = cx.status();
+                report_unsent(&mut cx.driver, &status, cx.clock.now());
             }
-            Task::Connect => self.link.connect(),
-            Task::Disconnect => self.link.disconnect(),
+            Task::Connect => cx.connect(),
+            Task::Disconnect => cx.link.disconnect(&cx.clock),
             Task::Retire => {
-                self.storage.note_disconnected();
-                self.note_left();
-                self.link.bucket().into_iter().for_each(|access| access.link.disconnect());
-                self.link.remote().into_iter().for_each(|link| link.retire(steady_ms()));
+                storage.note_disconnected(cx);
+                cx.link.retire(&cx.clock);
+                if self.instance.is_some() {
+                    on_demand::warn_of_unsent_writes(&mut self.host);
+                }
             }
             Task::ReadLog => {
-                self.link.remote().into_iter().for_each(|link| link.read_log(self.driver.log_cursor(), random()));
+                cx.link.remote().into_iter().for_each(|link| link.read_log(cx.driver.log_cursor(), cx.clock.random()));
             }
-            Task::Load => self.storage.request_load(),
-            Task::Save => self.storage.request_save(SaveRequest::Periodic),
-            Task::SaveAll => self.storage.request_save(SaveRequest::Final),
+            Task::Load => storage.request_load(cx.clock.steady()),
+            Task::Save => storage.request_save(SaveRequest::Periodic),
+            Task::SaveAll => storage.request_save(SaveRequest::Final),
         }
     }
 
     /// Passes the broker's events to the driver, and returns whether there were any.
     fn handle_link_events(&mut self) -> bool {
-        if self.link.remote().is_some_and(|link| link.take_abandoned()) {
-            self.driver.abandoned_link();
+        if self.host.cx.link.remote().is_some_and(|link| link.take_abandoned()) {
+            self.host.cx.driver.abandoned_link();
         }
-        let (now, mut has_events) = (now(), false);
+        let mut has_events = false;
         // Events wait during the first load, because the driver would still drop deliveries.
-        while matches!(self.lifecycle.phase, RuntimePhase::Connecting | RuntimePhase::Running)
-            && let Some(event) = self.link.next_event(now.steady)
+        while matches!(self.host.cx.state.phase, Phase::Connecting | Phase::Running)
+            && let Some(event) = self.host.cx.link.next_event(self.host.cx.clock.steady())
         {
             has_events = true;
-            match event {
-                SessionEvent::Ready { backlog, servers } => self.note_linked(backlog, servers),
-                SessionEvent::Servers(count) => self.note_servers(count),
-                SessionEvent::Settled(outcomes) => self.driver.settled(outcomes, now),
-                SessionEvent::Delivered(it) => {
-                    self.counters.traffic.note_received(it.source, &it.body, it.redelivered);
-                    it.stored_with.into_iter().for_each(|label| self.note_stored_frame(&label, &it.body));
-                    self.driver.delivered(it.source, it.tag, it.body, now);
-                }
-                SessionEvent::LogBatch(bodies, cursor) => self.driver.log_at(bodies, false, cursor),
-                SessionEvent::LogEnd(cursor) => self.driver.log_at(Vec::new(), true, cursor),
-                SessionEvent::Refused(reason) => self.note_unlinked(reason, false),
-                SessionEvent::Broken(reason) => self.note_unlinked(reason, true),
-                SessionEvent::TakenOver => {
-                    self.stop(Some(format!("a newer replica named {} has taken over the inbox", self.name)));
-                }
-                SessionEvent::Closed => {}
-            }
+            self.step(|it| handle_link_event(&mut it.host, event));
         }
-        self.log_link_warnings();
+        self.warnings.check_link(&mut self.host.cx);
         has_events
     }
 
-    fn log_status_warnings(&mut self) {
-        if self.warnings.is_due(steady()) && self.driver.is_complete() && self.settings.logs("warn") {
-            let status = self.status();
-            self.warnings.run(status, steady()).into_iter().for_each(|warning| self.log("warn", warning));
+    /// Handles the events that the parts have queued, and those that follow from them.
+    pub fn dispatch(&mut self) {
+        while let Some(event) = self.host.cx.events.pop_front() {
+            self.handle(event);
         }
     }
 
-    fn log_link_warnings(&mut self) {
-        if let Some(warning) = self.link.remote().and_then(|link| link.take_federation_warning()) {
-            self.log("warn", warning);
-        }
-        let was_blocked = std::mem::replace(&mut self.is_blocked, self.link.blocked().is_some());
-        if was_blocked && !self.is_blocked && self.driver.is_linked() {
-            self.log("info", "the broker is accepting messages again");
-        }
-        if let Some(reason) = self.link.blocked().filter(|_| !was_blocked) {
-            self.log("warn", format!("the broker is not accepting messages, so writes cannot be confirmed: {reason}"));
+    fn handle(&mut self, event: Event) {
+        let host = &mut self.host;
+        match event {
+            Event::Linked { backlog, servers } => self.note_linked(backlog, servers),
+            Event::Unlinked { reason, is_transient } if host.cx.state.phase == Phase::Connecting => {
+                self.startup.fail_connection(host, reason, is_transient);
+            }
+            Event::Unlinked { reason, .. } => host.note_unlinked(reason),
+            Event::MergedLog => host.open.retry_blocked_writes(&host.cx),
+            Event::Confirmed(id, response) => host.respond_once_stored(id, response),
+            Event::Unconfirmed(id, response) => host.respond_unconfirmed(id, response),
+            Event::Loaded(loaded) => self.startup.finish_load(host, loaded),
+            // The replica dropped its state during the save, and may reuse the call's id.
+            Event::Saved(HeldOutput::Call(_), _) if !host.storage.is_loaded() => {}
+            Event::Saved(HeldOutput::Call(call), error) => {
+                self.webhooks.note_saved(&mut host.cx, call, error.as_deref())
+            }
+            Event::Saved(output, error) => host.send(output, error.as_deref()),
+            Event::CaughtUp(ids) => self.queue.requeue(ids),
+            Event::Rejected(id, error) => host.respond(id, error),
+            Event::Unsubscribed(id, read) => self.watches.reads.unsubscribe(&mut host.cx, id, read),
+            Event::Finished { was_last } => self.note_finished_request(was_last),
+            Event::Reset => self.note_reset(),
+            Event::Stopped => {
+                host.storage = Storage::None;
+                watches::end_all(host);
+                host.fail_open_requests();
+            }
         }
     }
 
-    pub(crate) fn note_linked(&mut self, backlog: u32, servers: u32) {
-        if self.link.remote().is_some_and(|link| link.take_log_doubt()) {
-            self.driver.doubt_log();
+    fn note_linked(&mut self, backlog: u32, servers: u32) {
+        let cx = &mut self.host.cx;
+        if cx.link.remote().is_some_and(|link| link.take_log_doubt()) {
+            cx.driver.doubt_log();
         }
-        self.counters.traffic.note_connected(backlog as usize, self.link_error.is_some());
-        if self.link_error.take().is_some() {
-            self.log("info", "reconnected to the broker");
+        cx.counters.traffic.note_connected(backlog as usize, cx.link_error.is_some());
+        if cx.link_error.take().is_some() {
+            cx.log("info", "reconnected to the broker");
         }
-        self.requests.has_caught_up = false;
+        self.queue.has_caught_up = false;
         // A replica that merely reconnected has been serving all along, and need not catch up.
-        let catches_up = !self.driver.is_awake() || self.driver.is_waking() || self.driver.is_short();
-        self.driver.linked(if catches_up { backlog as usize } else { 0 }, now());
-        if self.lifecycle.phase == RuntimePhase::Connecting {
-            self.begin_loading(servers);
-        } else if self.driver.is_awake() && !self.driver.is_complete() {
-            self.await_bootstrap(steady());
+        let catches_up = !cx.driver.is_awake() || cx.driver.is_waking() || cx.driver.is_short();
+        cx.driver.linked(if catches_up { backlog as usize } else { 0 }, cx.clock.now());
+        if cx.state.phase == Phase::Connecting {
+            self.startup.note_connected(&mut self.host, servers);
+        } else if cx.driver.is_awake() && !cx.driver.is_complete() {
+            cx.await_bootstrap(cx.clock.steady());
         }
     }
 
-    pub(crate) fn note_unlinked(&mut self, reason: String, is_transient: bool) {
-        if self.lifecycle.phase == RuntimePhase::Connecting {
-            self.fail_first_connection(reason, is_transient);
-        } else {
-            self.record_unlinked(reason);
+    fn note_finished_request(&mut self, was_last: bool) {
+        if let Some(store) = self.host.storage.shared().filter(|_| was_last) {
+            store.end_turn(self.host.cx.clock.steady());
+        }
+        if let Some(instance) = &mut self.instance {
+            instance.restart_idle_timer(&self.host);
         }
     }
 
-    /// Leaves it to the driver to connect again.
-    pub(crate) fn record_unlinked(&mut self, reason: String) {
-        self.record_link_error(reason);
-        self.storage.note_disconnected();
-        self.driver.unlinked(jitter(), now());
+    /// Drops the work that depends on the state, which the replica has discarded.
+    fn note_reset(&mut self) {
+        let message = match self.host.cx.link {
+            ClusterLink::Bucket(_) => "the replica has discarded its state, and is loading the database again",
+            _ => "the replica was frozen for longer than the retention period, and is bootstrapping again",
+        };
+        self.host.cx.log("warn", message);
+        self.host.note_reset();
+        watches::end_all(&mut self.host);
+        self.webhooks.note_reset(&mut self.host.cx);
+        self.host.cx.await_bootstrap(self.host.cx.clock.steady());
     }
+}
 
-    pub(crate) fn record_link_error(&mut self, reason: String) {
-        if self.link_error.as_ref() != Some(&reason) {
-            self.log("warn", format!("not connected to the broker, retrying: {reason}"));
+/// Keeps a long `poll`, such as one that merges the database, from counting against the broker.
+fn discount_own_work(cx: &mut Context, began: Duration) {
+    let busy = cx.clock.steady() - began;
+    if let Some(link) = cx.link.remote().filter(|_| busy >= LONG_WORK) {
+        link.note_busy(millis(busy));
+        cx.driver.note_busy(busy, cx.clock.now());
+    }
+}
+
+fn handle_link_event(host: &mut Host, event: SessionEvent) {
+    let (is_serving, now, cx) = (host.is_serving(), host.cx.clock.now(), &mut host.cx);
+    match event {
+        SessionEvent::Ready { backlog, servers } => cx.events.push_back(Event::Linked { backlog, servers }),
+        SessionEvent::Servers(0) if is_serving => cx.call(|replica| replica.end_search()),
+        SessionEvent::Settled(outcomes) => cx.driver.settled(outcomes, now),
+        SessionEvent::Delivered(it) => {
+            cx.counters.traffic.note_received(it.source, &it.body, it.redelivered);
+            if let Some((store, label)) = host.storage.shared().zip(it.stored_with) {
+                store.note_stored_frame(cx, &label, &it.body);
+            }
+            cx.driver.delivered(it.source, it.tag, it.body, now);
         }
-        self.link_error = Some(reason);
+        SessionEvent::LogBatch(bodies, cursor) => cx.driver.log_at(bodies, false, cursor),
+        SessionEvent::LogEnd(cursor) => cx.driver.log_at(Vec::new(), true, cursor),
+        SessionEvent::Refused(reason) => cx.events.push_back(Event::Unlinked { reason, is_transient: false }),
+        SessionEvent::Broken(reason) => cx.events.push_back(Event::Unlinked { reason, is_transient: true }),
+        SessionEvent::TakenOver => cx.stop(Some(format!("a newer replica named {} has taken over the inbox", cx.name))),
+        SessionEvent::Servers(_) | SessionEvent::Closed => {}
+    }
+}
+
+fn settle(cx: &mut Context, receipts: &[dayfly_driver::Receipt]) {
+    cx.counters.traffic.note_settled(receipts);
+    cx.call(|replica| replica.settle(&Vec::from_iter(receipts.iter().map(wit_receipt))));
+    if cx.driver.awaits_resends() {
+        cx.driver.follow_resends(cx.replica.latest_resend());
+    }
+}
+
+fn replay(cx: &mut Context, bodies: &[Vec<u8>], is_end: bool) {
+    bodies.iter().for_each(|body| cx.counters.traffic.replayed.add(body));
+    let effects = cx.replica.replay(bodies, is_end);
+    match cx.replica.needs_resealing() {
+        Ok(_) => cx.take(effects),
+        Err(reason) => cx.stop(Some(reason)),
     }
 }
 

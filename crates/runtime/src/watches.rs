@@ -4,170 +4,173 @@
 //! Each client gets its first response on its own and subscribes in the same step, so it cannot
 //! miss a change.
 
+mod reads;
+
 use std::rc::Rc;
 use std::time::Duration;
 
 use dayfly_common::http::HostError;
 use dayfly_common::http::wait::{
-    COMMENT, COMMENT_EVERY, HELD_WRITES_MAX, RETRY, STREAM_HEADERS, ends_stream, event_prefix_if_changed, is_read,
+    COMMENT, COMMENT_EVERY, HELD_WRITES_MAX, RETRY, STREAM_HEADERS, ends_stream, event_prefix_if_changed,
 };
 use dayfly_common::settings::table;
 use dayfly_common::watches::ReadId;
 use dayfly_driver::forget_lease;
 
-use crate::clock::steady;
+use self::reads::WatchedReads;
+pub use self::reads::cheap_read;
+use crate::host::Host;
 use crate::message::{PlainResponse, pairs, text};
-use crate::runtime::HostRuntime;
-use crate::state::output::SharedEvent;
-use crate::state::requests::RequestProgress;
-use crate::state::saves::HeldOutput;
+use crate::open_requests::{OpenRequest, RequestProgress};
+use crate::output::SharedEvent;
 use crate::wit::Command;
 
-impl HostRuntime {
+pub struct Watches {
+    pub reads: WatchedReads,
+}
+
+impl Watches {
+    pub fn new(now: Duration) -> Self {
+        Self { reads: WatchedReads::new(now) }
+    }
+
+    pub fn has_subscribers(&self) -> bool {
+        self.reads.subscribers > 0
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.reads.shared.is_empty()
+    }
+
+    pub fn due(&self) -> Option<Duration> {
+        self.reads.shared.due()
+    }
+
     /// Makes a request wait for a better result than `response`.
-    pub(crate) fn hold_long_poll(&mut self, id: u32, response: PlainResponse, until: Duration) {
-        let is_write = self.requests.open.get(&id).is_some_and(|it| !is_read(&it.request.method, &it.request.path));
-        if until <= steady() || (is_write && self.requests.blocked_writes.len() >= HELD_WRITES_MAX) {
-            return self.respond_once_stored(id, response);
+    pub fn hold_long_poll(&mut self, host: &mut Host, id: u32, response: PlainResponse, until: Duration) {
+        let is_write = host.open.get(id).is_some_and(OpenRequest::is_write);
+        if until <= host.cx.clock.steady() || (is_write && host.open.blocked_writes.len() >= HELD_WRITES_MAX) {
+            return host.respond_once_stored(id, response);
         }
-        self.reject_excess_watch(id);
-        let Some(open) = self.requests.open.get_mut(&id) else { return };
+        self.reject_excess(host, id);
+        let Some(open) = host.open.get_mut(id) else { return };
         open.progress = RequestProgress::Polling(response);
         if !is_write {
-            open.read = Some(self.watches.subscribe(id, &open.request));
+            open.read = Some(self.reads.subscribe(&mut host.cx, id, &open.request));
         } else {
             // The next attempt must ask for a new counter lease.
             forget_lease(&mut Rc::make_mut(&mut open.request).headers);
-            self.requests.blocked_writes.insert(id);
+            host.open.blocked_writes.insert(id);
         }
-        self.requests.set_timer(id, Some(until));
+        host.open.set_timer(id, Some(until));
     }
 
-    pub(crate) fn open_stream(&mut self, id: u32, first: PlainResponse) {
+    pub fn open_stream(&mut self, host: &mut Host, id: u32, first: PlainResponse) {
         if ends_stream(first.status, &first.headers) {
-            return self.respond_once_stored(id, first);
+            return host.respond_once_stored(id, first);
         }
-        self.reject_excess_watch(id);
-        let Some(open) = self.requests.open.get_mut(&id) else { return };
+        self.reject_excess(host, id);
+        let Some(open) = host.open.get_mut(id) else { return };
         if first.status == 200 {
             // The replica has the session's writes, so the token would only prevent sharing.
             Rc::make_mut(&mut open.request).headers.retain(|(name, _)| name != "dayfly-after");
         }
         open.progress = RequestProgress::Streaming { is_paused: false };
-        open.read = Some(self.watches.subscribe(id, &open.request));
+        open.read = Some(self.reads.subscribe(&mut host.cx, id, &open.request));
         let copied = pairs(&first.headers).filter(|(name, _)| matches!(*name, "dayfly-replica" | "dayfly-complete"));
         let head = PlainResponse::new(200, RETRY).with(STREAM_HEADERS).with(copied);
-        self.commands.push(Command::OpenStream(open.with_cors(head).into_wit(id)));
-        self.renew_stream_timer(id);
-        self.update_subscriber(id, &first);
+        host.cx.commands.push(Command::OpenStream(open.with_cors(head).into_wit(id)));
+        renew_stream_timer(host, id);
+        update_subscriber(host, id, &first);
     }
 
-    fn reject_excess_watch(&mut self, id: u32) {
-        let waiting = self.watches.subscribers + self.requests.blocked_writes.len();
-        if self.settings.values.number_given(&table::WATCHES).is_some_and(|limit| waiting as u64 >= limit) {
-            self.respond(id, HostError::too_many_watches("the setting watches"));
+    fn reject_excess(&self, host: &mut Host, id: u32) {
+        let waiting = self.reads.subscribers + host.open.blocked_writes.len();
+        if host.cx.settings.values.number_given(&table::WATCHES).is_some_and(|limit| waiting as u64 >= limit) {
+            host.respond(id, HostError::too_many_watches("the setting watches"));
         }
     }
 
     /// Repeats the reads that may have changed, until their time budget is used up.
-    pub(crate) fn notify_watchers(&mut self) {
-        if self.watches.reads.is_empty() {
-            return;
-        }
-        // After a pause of the process, a client whose token has expired must not get an update.
-        self.expire_requests();
-        self.collect_changes();
-        while !self.commands.is_full()
-            && let Some(read) = self.watches.reads.pop_due(steady())
+    pub fn notify(&mut self, host: &mut Host) {
+        let resets = host.cx.state.resets;
+        self.reads.collect_changes(&mut host.cx);
+        while !host.cx.commands.is_full()
+            && host.cx.state.resets == resets
+            && let Some(read) = self.reads.shared.pop_due(host.cx.clock.steady())
         {
-            self.evaluate(read);
+            self.evaluate(host, read);
         }
     }
 
     /// Repeats a read for its subscribers.
-    fn evaluate(&mut self, read: ReadId) {
-        let Some(request) = self.watches.reads.data(read).map(|it| Rc::clone(&it.request)) else { return };
-        let began = steady();
-        let (response, _) = self.invoke(&request);
-        self.watches.reads.note_evaluated(read, began, steady() - began, true);
-        let Some(shared) = self.watches.reads.data(read) else { return };
-        shared.subscribers.clone().into_iter().for_each(|id| self.update_subscriber(id, &response));
-    }
-
-    fn update_subscriber(&mut self, id: u32, response: &PlainResponse) {
-        let Some(open) = self.requests.open.get_mut(&id) else { return };
-        let PlainResponse { status, headers, body } = response;
-        match &mut open.progress {
-            RequestProgress::Polling(latest) if open.waits.awaits_better(*status, headers, body) => {
-                *latest = response.clone()
-            }
-            RequestProgress::Polling(_) => self.respond_once_stored(id, response.clone()),
-            RequestProgress::Streaming { .. } if ends_stream(*status, headers) => self.close_stream(id),
-            RequestProgress::Streaming { is_paused: false } => {
-                if let Some(prefix) = event_prefix_if_changed(*status, headers, &mut open.waits.last_event) {
-                    self.emit_once_stored(HeldOutput::Event(id, SharedEvent { prefix, body: Rc::clone(body) }));
-                }
-            }
-            _ => {}
+    fn evaluate(&mut self, host: &mut Host, read: ReadId) {
+        let Some(request) = self.reads.shared.data(read).map(|it| Rc::clone(&it.request)) else { return };
+        let (began, resets) = (host.cx.clock.steady(), host.cx.state.resets);
+        let (response, _) = host.cx.invoke(&request);
+        self.reads.shared.note_evaluated(read, began, host.cx.clock.steady() - began, true);
+        // A reset ends every subscription, with the last response from before it.
+        if let Some(shared) = self.reads.shared.data(read).filter(|_| host.cx.state.resets == resets) {
+            shared.subscribers.iter().for_each(|id| update_subscriber(host, *id, &response));
         }
     }
 
     /// Pauses or resumes a stream whose client reads slowly.
-    pub fn pause_stream(&mut self, id: u32, paused: bool) {
-        let Some(open) = self.requests.open.get_mut(&id) else { return };
+    pub fn pause_stream(&mut self, host: &mut Host, id: u32, paused: bool) {
+        let Some(open) = host.open.get_mut(id) else { return };
         if let (RequestProgress::Streaming { is_paused }, Some(read)) = (&mut open.progress, open.read)
             && std::mem::replace(is_paused, paused)
         {
-            self.watches.reads.invalidate(read);
+            self.reads.shared.invalidate(read);
         }
     }
+}
 
-    /// Sends a stream's keep-alive comment, or ends a watch whose time is up.
-    pub(crate) fn handle_watch_timer(&mut self, id: u32) {
-        let Some(open) = self.requests.open.get(&id) else { return };
-        if let RequestProgress::Waking { until } = open.progress {
-            return self.continue_wake_stream(id, until);
+fn update_subscriber(host: &mut Host, id: u32, response: &PlainResponse) {
+    let Some(open) = host.open.get_mut(id) else { return };
+    let PlainResponse { status, headers, body } = response;
+    match &mut open.progress {
+        RequestProgress::Polling(latest) if open.waits.awaits_better(*status, headers, body) => {
+            *latest = response.clone()
         }
-        let is_valid = open.waits.valid_for.is_none_or(|time| steady() < open.arrived + time);
-        let (RequestProgress::Streaming { is_paused }, true) = (&open.progress, is_valid) else {
-            return self.end_watch(id);
-        };
-        if !is_paused {
-            self.commands.push(Command::WriteStream((id, text(COMMENT.to_vec()))));
+        RequestProgress::Polling(_) => host.respond_once_stored(id, response.clone()),
+        RequestProgress::Streaming { .. } if ends_stream(*status, headers) => host.close_stream(id),
+        RequestProgress::Streaming { is_paused: false } => {
+            if let Some(prefix) = event_prefix_if_changed(*status, headers, &mut open.waits.last_event) {
+                host.send_event(id, SharedEvent { prefix, body: Rc::clone(body) });
+            }
         }
-        self.renew_stream_timer(id);
+        _ => {}
     }
+}
 
-    fn renew_stream_timer(&mut self, id: u32) {
-        let expiry = self.requests.open.get(&id).and_then(|open| Some(open.arrived + open.waits.valid_for?));
-        self.requests.set_timer(id, Some(expiry.unwrap_or(Duration::MAX).min(steady() + COMMENT_EVERY)));
+/// Sends a stream's keep-alive comment, or ends a watch whose time is up.
+pub fn handle_timer(host: &mut Host, id: u32) {
+    let Some(open) = host.open.get(id) else { return };
+    let is_valid = open.waits.valid_for.is_none_or(|time| host.cx.clock.steady() < open.arrived + time);
+    let (RequestProgress::Streaming { is_paused }, true) = (&open.progress, is_valid) else {
+        return end(host, id);
+    };
+    if !is_paused {
+        host.cx.commands.push(Command::WriteStream((id, text(COMMENT.to_vec()))));
     }
+    renew_stream_timer(host, id);
+}
 
-    /// Ends all long polls and streams. Their clients reconnect.
-    pub(crate) fn end_subscriptions(&mut self) {
-        Vec::from_iter(self.requests.open.keys().copied()).into_iter().for_each(|id| self.end_watch(id));
-    }
+fn renew_stream_timer(host: &mut Host, id: u32) {
+    let expiry = host.open.get(id).and_then(|open| Some(open.arrived + open.waits.valid_for?));
+    host.open.set_timer(id, Some(expiry.unwrap_or(Duration::MAX).min(host.cx.clock.steady() + COMMENT_EVERY)));
+}
 
-    fn end_watch(&mut self, id: u32) {
-        match self.requests.open.get(&id).map(|open| &open.progress) {
-            Some(RequestProgress::Polling(latest)) => self.respond_once_stored(id, latest.clone()),
-            Some(RequestProgress::Streaming { .. } | RequestProgress::Waking { .. }) => self.close_stream(id),
-            Some(RequestProgress::Queued | RequestProgress::Applied) | None => {}
-        }
-    }
+/// Ends all long polls and streams. Their clients reconnect.
+pub fn end_all(host: &mut Host) {
+    host.open.ids().into_iter().for_each(|id| end(host, id));
+}
 
-    pub(crate) fn close_stream(&mut self, id: u32) {
-        if self.remove_request(id).is_some() {
-            self.commands.push(Command::CloseStream(id));
-        }
-    }
-
-    /// Releases a request's timer and subscription.
-    pub(crate) fn stop_waiting(&mut self, id: u32) {
-        self.requests.set_timer(id, None);
-        self.requests.blocked_writes.remove(&id);
-        if let Some(read) = self.requests.open.get_mut(&id).and_then(|open| open.read.take()) {
-            self.watches.unsubscribe(id, read);
-        }
+fn end(host: &mut Host, id: u32) {
+    match host.open.get(id).map(|open| &open.progress) {
+        Some(RequestProgress::Polling(latest)) => host.respond_once_stored(id, latest.clone()),
+        Some(RequestProgress::Streaming { .. } | RequestProgress::Waking { .. }) => host.close_stream(id),
+        Some(RequestProgress::Queued | RequestProgress::Applied) | None => {}
     }
 }

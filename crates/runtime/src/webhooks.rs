@@ -5,77 +5,116 @@ use dayfly_common::aws::sigv4::{KeyPair, SignableRequest, sign};
 use dayfly_common::settings::table;
 use http::Uri;
 
-use crate::clock::wall_ms;
-use crate::credentials::Lookup;
-use crate::replica::calls::{self, Call, Reply};
-use crate::runtime::{HostRuntime, PendingOperation};
-use crate::state::saves::HeldOutput;
+use crate::context::Context;
+use crate::credentials::{Lookup, RoleCredentials};
+use crate::event::HeldOutput;
+use crate::output::PendingOperation;
+use crate::replica::{Call, Reply};
+use crate::storage::{NOT_LOADED, Storage};
 use crate::wit::{Command, Fetch, Outcome};
 
 const CALL_MS: u32 = 10_000;
 
-impl HostRuntime {
+#[derive(Default)]
+pub struct Webhooks {
+    /// Outcomes of calls, which are kept until the replica is awake.
+    finished: Vec<(u64, Result<Reply, String>)>,
+    /// Calls that wait for AWS credentials.
+    unsigned: Vec<Call>,
+    role: RoleCredentials,
+}
+
+impl Webhooks {
     /// Starts the calls that the replica has queued, and reports those that have finished.
-    pub(crate) fn run_webhooks(&mut self) {
-        if !self.settings.values.is_given(&table::TRIGGER_HOSTS) {
+    pub fn run(&mut self, cx: &mut Context, storage: &mut Storage) {
+        if !cx.settings.values.is_given(&table::TRIGGER_HOSTS) {
             return;
         }
-        while let Some((id, outcome)) = self.finished_calls.pop() {
-            self.take(calls::settle(id, outcome.as_ref().map_err(String::as_str)));
+        let resets = cx.state.resets;
+        while let Some((id, outcome)) = self.finished.pop() {
+            cx.call(|replica| replica.settle_call(id, outcome.as_ref().map_err(String::as_str)));
+            if cx.state.resets != resets {
+                return;
+            }
         }
-        if !self.driver.is_quiet() {
+        for call in if cx.driver.is_quiet() { Vec::new() } else { cx.replica.take_calls() } {
             // A call reveals the write that fired its trigger.
-            calls::take().into_iter().for_each(|call| self.emit_once_stored(HeldOutput::Call(call)));
+            if !cx.settings.confirms_stored() {
+                self.begin(cx, call);
+            } else if let Some(HeldOutput::Call(call)) = storage.hold(cx, HeldOutput::Call(call)) {
+                self.note_saved(cx, call, Some(NOT_LOADED));
+            }
         }
-        self.driver.calling(self.operations.values().any(PendingOperation::is_for_call));
+        cx.driver.calling(is_calling(cx));
     }
 
-    pub(crate) fn begin_call(&mut self, call: Call) {
-        if call.aws_region.is_none() {
-            return self.send_call(call);
+    /// Begins a call that has waited for a save, unless that has failed.
+    pub fn note_saved(&mut self, cx: &mut Context, call: Call, error: Option<&str>) {
+        match error {
+            None => self.begin(cx, call),
+            Some(reason) => {
+                self.finish(cx, call.id, Outcome::Failed(format!("the state could not be saved: {reason}")))
+            }
         }
-        self.unsigned_calls.push(call);
-        if self.unsigned_calls.len() == 1 {
-            self.sign_calls(None);
+    }
+
+    /// Drops all calls, since a replica that has discarded its state may reuse their ids.
+    pub fn note_reset(&mut self, cx: &mut Context) {
+        cx.commands.operations.retain(|_, operation| !operation.is_for_call());
+        self.unsigned.clear();
+        self.finished.clear();
+    }
+
+    fn begin(&mut self, cx: &mut Context, call: Call) {
+        if call.aws_region.is_none() {
+            return send(cx, call);
+        }
+        self.unsigned.push(call);
+        if self.unsigned.len() == 1 {
+            self.sign(cx, None);
         }
     }
 
     /// Looks up the AWS credentials, and then sends the calls that wait for them. `outcome` is that
     /// of the lookup's previous step.
-    pub(crate) fn sign_calls(&mut self, outcome: Option<Outcome>) {
-        let found = match self.role.look_up(&self.settings.platform.credentials, outcome, wall_ms()) {
-            Lookup::Needs(command) => return self.begin_operation(PendingOperation::Credentials, command),
+    pub fn sign(&mut self, cx: &mut Context, outcome: Option<Outcome>) {
+        let now_ms = cx.clock.wall_ms();
+        let found = match self.role.look_up(&cx.settings.platform.credentials, outcome, now_ms) {
+            Lookup::Needs(command) => return cx.commands.begin(PendingOperation::Credentials, command),
             Lookup::Done(found) => found,
         };
-        for mut call in std::mem::take(&mut self.unsigned_calls) {
-            match found.as_ref().map_err(String::as_str).and_then(|found| sign_for_lambda(&mut call, found)) {
-                Ok(()) => self.send_call(call),
-                Err(reason) => self.finish_call(call.id, Outcome::Failed(reason.to_owned())),
+        for mut call in std::mem::take(&mut self.unsigned) {
+            match found.as_ref().map_err(String::as_str).and_then(|found| sign_for_lambda(&mut call, found, now_ms)) {
+                Ok(()) => send(cx, call),
+                Err(reason) => self.finish(cx, call.id, Outcome::Failed(reason.to_owned())),
             }
         }
     }
 
-    fn send_call(&mut self, call: Call) {
-        let (Call { id, url, headers, body, .. }, method) = (call, "POST".to_owned());
-        self.begin_operation(PendingOperation::Webhook(id), |id| {
-            Command::Fetch(Fetch { id, method, url, headers, body, timeout_ms: CALL_MS, read_bytes: 0 })
-        });
-    }
-
-    pub(crate) fn finish_call(&mut self, id: u64, outcome: Outcome) {
+    pub fn finish(&mut self, cx: &mut Context, id: u64, outcome: Outcome) {
         let outcome = match outcome {
             Outcome::Fetched((status, location, _)) => Ok(Reply { status, location }),
             other => Err(other.into_error()),
         };
         if let Err(reason) = &outcome {
-            self.log("info", format!("trigger call failed: {reason}"));
+            cx.log("info", format!("trigger call failed: {reason}"));
         }
-        self.finished_calls.push((id, outcome));
+        self.finished.push((id, outcome));
     }
 }
 
+pub fn is_calling(cx: &Context) -> bool {
+    cx.commands.operations.values().any(PendingOperation::is_for_call)
+}
+
+fn send(cx: &mut Context, Call { id, url, headers, body, .. }: Call) {
+    cx.commands.begin(PendingOperation::Webhook(id), |id| {
+        Command::Fetch(Fetch { id, method: "POST".to_owned(), url, headers, body, timeout_ms: CALL_MS, read_bytes: 0 })
+    });
+}
+
 /// Adds the signature headers if the call invokes a Lambda function.
-fn sign_for_lambda(call: &mut Call, credentials: &Credentials) -> Result<(), &'static str> {
+fn sign_for_lambda(call: &mut Call, credentials: &Credentials, now_ms: u64) -> Result<(), &'static str> {
     let Some(region) = &call.aws_region else { return Ok(()) };
     let Credentials { access_key_id, secret_access_key, session_token } = credentials;
     let uri: Uri = call.url.parse().map_err(|_| "the URL is malformed")?;
@@ -90,7 +129,7 @@ fn sign_for_lambda(call: &mut Call, credentials: &Credentials) -> Result<(), &'s
         body: &call.body,
         region,
         service: "lambda",
-        now_s: wall_ms() / 1_000,
+        now_s: now_ms / 1_000,
     };
     let headers = sign(request, KeyPair { access_key_id, secret_access_key, session_token: session_token.as_deref() });
     call.headers.extend(headers.into_iter().map(|(name, value)| (name.to_owned(), value)));

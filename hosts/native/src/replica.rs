@@ -92,8 +92,9 @@ pub fn bucket(values: &SettingValues) -> anyhow::Result<Option<Arc<dyn Objects>>
     let Some(url) = durability::data(values).filter(|data| Bucket::is_url(data)) else { return Ok(None) };
     let bucket = Bucket::open_with(url, values.text(&CLUSTER), &StoreSettings::new(values)?)
         .map_err(|reason| values.reject(&DATA, &reason))?;
-    run_on_this_thread(|_| async { Ok(archive::probe(&bucket).await?) })?;
-    Ok(Some(Arc::new(bucket)))
+    let bucket: Arc<dyn Objects> = Arc::new(bucket);
+    run_on_this_thread(|_| async { Ok(archive::probe(Arc::clone(&bucket)).await?) })?;
+    Ok(Some(bucket))
 }
 
 /// Binds the HTTP listener, and returns it together with its URL.

@@ -23,7 +23,7 @@ mod values;
 use std::rc::Rc;
 
 use dayfly_common::http::HostError;
-use dayfly_runtime::replica::api;
+use dayfly_runtime::replica;
 use dayfly_runtime::wit::Caller;
 use futures_util::StreamExt;
 use spin_sdk::http::body::IncomingBodyExt;
@@ -86,7 +86,7 @@ fn spin_header<'r>(headers: &'r HeaderMap, name: &str) -> Option<&'r str> {
 }
 
 /// Reads a whole request. Returns `None` if the client stopped sending its body.
-async fn read(request: Request) -> Option<api::Request> {
+async fn read(request: Request) -> Option<replica::Request> {
     let (head, body) = request.into_parts();
     let (mut chunks, mut body) = (body.stream(), Vec::new());
     while let Some(chunk) = chunks.next().await {
@@ -97,7 +97,7 @@ async fn read(request: Request) -> Option<api::Request> {
     let host = head.uri.authority().map(|authority| ("host", authority.as_str().as_bytes()));
     let headers = head.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
     let headers = host.into_iter().chain(headers);
-    Some(api::Request {
+    Some(replica::Request {
         method: head.method.as_str().to_owned(),
         path: own_path(&head.uri, &head.headers).to_owned(),
         query: head.uri.query().unwrap_or_default().to_owned(),

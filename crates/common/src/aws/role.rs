@@ -156,7 +156,7 @@ pub fn check_status(status: u16, body: &str) -> Result<(), String> {
 }
 
 /// The latest credentials of a role.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct RoleCache {
     credentials: Option<Credentials>,
     expires_ms: u64,

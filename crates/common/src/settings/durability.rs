@@ -112,9 +112,6 @@ fn amazon_mq_error(values: &SettingValues) -> SettingError {
     let (log, data) = (values.spelling("broker-log"), values.name(&table::DATA));
     let choices = match values.host {
         SPIN => format!("use another broker, or set {log} to false if all instances share one key-value store"),
-        EMBEDDED => {
-            format!("use another broker or a bucket, or set {log} to false beside a `dayfly node` with a bucket")
-        }
         _ => format!("set {data} to a bucket such as s3://BUCKET/PREFIX, and leave {log} unset"),
     };
     values.reject(&table::BROKER, &format!("is Amazon MQ, which has no streams for the broker log: {choices}"))

@@ -300,11 +300,9 @@ settings! {
             on LAMBDA: Path, Described("none");
             on EMBEDDED: Path, Described("required without a broker");
             "The directory or bucket where state is saved, and loaded from at startup, or \
-             `:memory:` for none. A directory belongs to one process. `dayfly up` uses a \
-             subdirectory per replica, and new replicas adopt the subdirectories of stopped ones. \
-             A bucket is shared by all replicas: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or \
-             az://CONTAINER/PREFIX. Lambda supports only S3. An embedded replica supports only a \
-             directory, in a format of its own";
+             `:memory:` for none. A directory belongs to one process. A bucket is shared by all \
+             replicas: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. Lambda and \
+             an embedded replica support only S3";
         SAVE_SECONDS: "save-seconds", "SECONDS" [up node lambda embedded]
             Seconds(0.0, 86_400.0), Is("10");
             "How often an awake replica saves the writes that `confirm` has not saved to `data` \

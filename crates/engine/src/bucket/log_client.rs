@@ -21,7 +21,7 @@ impl BucketBroker {
     /// Fails if credentials are missing, or a variable is invalid.
     pub fn open(settings: &BucketOnlySettings, cluster: &str) -> Result<Self, String> {
         let credentials = StoreCredentials::new(&settings.store)?;
-        let location = S3Location::new(settings, cluster, variable)?;
+        let location = S3Location::new(&settings.url, &settings.store, cluster, variable)?;
         let transport = Transport::new(variable("AWS_CA_BUNDLE"), ListingTimeout::default())?;
         Ok(Self::new(location.name.clone(), settings.max_staleness, move |request| {
             let sent = credentials.get().map_err(ObjectOutcome::Failed).and_then(|credentials| {

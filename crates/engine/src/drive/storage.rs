@@ -31,8 +31,6 @@ use crate::report::Report;
 
 type SaveFuture = BoxFuture<'static, Result<(), CheckpointError>>;
 type SaveWaiter = oneshot::Sender<Result<(), CheckpointError>>;
-/// A save in progress. It resolves to the state version being saved and the result.
-type Saving = BoxFuture<'static, (u64, Result<(), CheckpointError>)>;
 
 /// How long a freezing replica waits for its checkpoint to be saved. `FAILING_TIMEOUT` applies
 /// instead if the last save failed. Both are short, because a new request is not served until the
@@ -45,9 +43,7 @@ pub(super) struct Checkpointer {
     session: PerEpoch<StorageSession>,
     /// A damaged checkpoint, which is joined only once the bootstrap has made up for the damage.
     recovering: Option<ReadCheckpoint>,
-    saving: Option<Saving>,
-    /// The version of the state that was last saved to an object store.
-    saved_version: u64,
+    saving: Option<SaveFuture>,
     /// The result of the last save, or `None` before the first.
     outcome: Option<Result<(), CheckpointError>>,
     /// The stored parts that could not be loaded.
@@ -95,7 +91,7 @@ impl StorageSession {
     /// Schedules a cleanup after the next successful save.
     fn schedule_cleanup(&mut self, is_thorough: bool) {
         match &mut self.store {
-            Some(Store::Objects(objects)) => objects.schedule_cleanup(is_thorough),
+            Some(Store::Objects(objects)) => objects.archive.request_cleanup(is_thorough),
             Some(Store::Directory(directory)) => directory.schedule_cleanup(is_thorough),
             None => {}
         }
@@ -103,7 +99,7 @@ impl StorageSession {
 }
 
 pub(super) enum StorageEvent {
-    Saved((u64, Result<(), CheckpointError>)),
+    Saved(Result<(), CheckpointError>),
     Cleanup(CleanupEvent),
 }
 
@@ -124,8 +120,11 @@ impl Checkpointer {
 
     /// Makes the next save store everything, since a new instance uses different version numbers.
     pub(super) fn note_new_instance(&mut self, epoch: u64) {
-        self.saved_version = 0;
-        self.session.get(epoch).directory().into_iter().for_each(DirectorySession::note_new_instance);
+        match &mut self.session.get(epoch).store {
+            Some(Store::Objects(objects)) => objects.archive.note_new_instance(),
+            Some(Store::Directory(directory)) => directory.note_new_instance(),
+            None => {}
+        }
     }
 
     /// Records that a freeze or shutdown has begun and its final save is still pending.
@@ -221,16 +220,13 @@ impl Checkpointer {
 
     /// Starts saving the changes since the last successful save.
     fn begin_saving(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
-        let (version, work) = match &mut self.session.get(component.epoch).store {
+        let work = match &mut self.session.get(component.epoch).store {
             None => {
                 component.driver.saved(true, component.clock.now());
                 return Ok(());
             }
-            Some(Store::Objects(objects)) => {
-                let saved = component.instance.save(self.saved_version)?;
-                (saved.version, objects.append(component, saved, self.saved_version)?)
-            }
-            Some(Store::Directory(directory)) => (0, directory.save(&mut component.instance)?),
+            Some(Store::Objects(objects)) => objects.save(&mut component.instance)?,
+            Some(Store::Directory(directory)) => directory.save(&mut component.instance)?,
         };
         let waiting = self.session.get(component.epoch).take_waiting();
         let notify_waiters = |outcome: Result<(), CheckpointError>| {
@@ -238,29 +234,25 @@ impl Checkpointer {
             outcome
         };
         let Some(work) = work else {
-            self.saved_version = version;
             component.driver.saved(true, component.clock.now());
             drop(notify_waiters(Ok(())));
             return Ok(());
         };
         // Spawn the save, so that it makes progress even while the event loop is not polling it.
         let storing = tokio::spawn(async move { notify_waiters(work.await) });
-        self.saving = Some(Box::pin(async move { (version, storing.await.unwrap_or_else(|error| Err(error.into()))) }));
+        self.saving = Some(Box::pin(async move { storing.await.unwrap_or_else(|error| Err(error.into())) }));
         Ok(())
     }
 
     /// Records the result of a save. After a failure, the next save includes the same changes
     /// again.
-    fn note_saved(&mut self, component: &mut DrivenInstance, (version, outcome): (u64, Result<(), CheckpointError>)) {
+    fn note_saved(&mut self, component: &mut DrivenInstance, outcome: Result<(), CheckpointError>) {
         self.saving = None;
-        match &outcome {
-            Ok(()) => self.saved_version = version,
-            Err(error) => {
-                self.note_error(error);
-                let session = self.session.get(component.epoch);
-                session.directory().into_iter().for_each(DirectorySession::note_failed_save);
-                session.forced.drain(..).for_each(|forced| drop(forced.send(outcome.clone())));
-            }
+        if let Err(error) = &outcome {
+            self.note_error(error);
+            let session = self.session.get(component.epoch);
+            session.directory().into_iter().for_each(DirectorySession::note_failed_save);
+            session.forced.drain(..).for_each(|forced| drop(forced.send(outcome.clone())));
         }
         component.driver.saved(outcome.is_ok(), component.clock.now());
         self.outcome = Some(outcome);
@@ -355,7 +347,7 @@ impl Checkpointer {
             return Ok(());
         }
         session.cleanup = match &mut session.store {
-            Some(Store::Objects(objects)) => objects.clean_up_if_due(component)?,
+            Some(Store::Objects(objects)) => objects.clean_up_if_due(&mut component.instance)?,
             Some(Store::Directory(directory)) => directory.clean_up_if_due(component)?,
             None => None,
         };
@@ -372,7 +364,7 @@ impl Checkpointer {
             session.forced.drain(..).for_each(|forced| drop(forced.send(Err(error.clone()))));
         }
         let problems = match &mut session.store {
-            Some(Store::Objects(objects)) => objects.finish_cleanup(outcome),
+            Some(Store::Objects(objects)) => objects.problems_after(outcome),
             _ => Vec::from_iter(outcome.err().map(|error| CheckpointError(format!("cannot compact: {}", error.0)))),
         };
         if *self.unread != *problems {

@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use dayfly_runtime::clock::steady;
+use dayfly_runtime::wasi::steady;
 use spin_sdk::wit_bindgen::yield_async;
 
 use super::clock::{block, sleep_ms};

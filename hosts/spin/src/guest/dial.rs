@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use dayfly_amqp::Refusal;
 use dayfly_amqp::session::outbound_denied;
-use dayfly_runtime::clock::random;
+use dayfly_runtime::wasi::random;
 use spin_sdk::wasip3::sockets::types::ErrorCode;
 use spin_sdk::wit_bindgen::{StreamResult, StreamWriter};
 

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use dayfly_runtime::clock::steady;
+use dayfly_runtime::wasi::steady;
 use dayfly_runtime::wit::{Command, Outcome, Turn};
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;

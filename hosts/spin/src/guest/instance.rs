@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use std::rc::Rc;
 
-use dayfly_runtime::replica::api::Request;
+use dayfly_runtime::replica::{ImportedReplica, Request};
+use dayfly_runtime::wasi::WasiClocks;
 use dayfly_runtime::{HostRuntime, wit};
 use spin_sdk::variables;
 
@@ -57,7 +58,7 @@ impl SpinInstance {
     fn new(variables: &BTreeMap<String, String>) -> Result<Self, String> {
         let SpinSettings { runtime, broker } = SpinSettings::read(|name| variables.get(name).cloned())?;
         Ok(Self {
-            runtime: HostRuntime::new(runtime)?.into(),
+            runtime: HostRuntime::new(runtime, ImportedReplica, WasiClocks)?.into(),
             broker,
             called: Signal::default(),
             has_event_loop: Cell::new(false),

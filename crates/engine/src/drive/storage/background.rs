@@ -11,8 +11,7 @@ use crate::drive::component::DrivenInstance;
 /// A closure that the event loop runs for the task.
 type Call = Box<dyn FnOnce(&mut DrivenInstance, &mut Checkpointer) -> Result<(), LoopExit> + Send>;
 
-/// Whether no cleanup remains.
-pub(super) type CleanupResult = Result<bool, CheckpointError>;
+pub(super) type CleanupResult = Result<(), CheckpointError>;
 
 /// A message from the task: a component call to run, or the task's result.
 pub(in crate::drive) enum CleanupEvent {

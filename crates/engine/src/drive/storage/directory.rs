@@ -64,10 +64,7 @@ impl DirectorySession {
     pub(super) async fn load(&self) -> Result<Loaded, CheckpointError> {
         let unusable = |CheckpointError(reason)| CheckpointError(format!("cannot load {}: {reason}", self.name_of("")));
         let loaded = self.checkpoints.run(async |it| it.load().await).await.map_err(unusable)?;
-        let broken = loaded.damage(|key| self.name_of(key));
-        let chunks = loaded.parts.into_iter().chain(loaded.deltas);
-        let parts = chunks.map(|(key, chunk)| Part { key: self.name_of(&key), chunk }).collect();
-        Ok(Loaded { parts, writes: loaded.writes, broken })
+        Ok(Loaded::of(loaded, |key| self.name_of(key)))
     }
 
     fn name_of(&self, key: &str) -> String {
@@ -171,7 +168,7 @@ async fn compact(checkpoints: Checkpoints, replica: ComponentProxy) -> CleanupRe
             StepStart::Locked(step) => take_step(&checkpoints, &replica, step).await?,
         }
     }
-    Ok(true)
+    Ok(())
 }
 
 async fn join_new_values(checkpoints: &Checkpoints, replica: &ComponentProxy) -> Result<(), CheckpointError> {

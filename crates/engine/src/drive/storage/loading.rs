@@ -2,7 +2,6 @@
 //! [`dayfly_common::storage::recovery`] describes.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_common::storage::recovery;
@@ -13,7 +12,6 @@ use tracing::warn;
 use super::directory::DirectorySession;
 use super::objects::ObjectStoreSession;
 use super::{Checkpointer, Store};
-use crate::archive::ObjectCheckpoints;
 use crate::checkpoint::{CheckpointError, Loaded};
 use crate::contract::Part;
 use crate::drive::LoopExit;
@@ -34,11 +32,8 @@ pub(super) struct ReadCheckpoint {
 impl Checkpointer {
     /// Loads the checkpoint into the component, unless it is damaged.
     pub(in crate::drive) async fn load(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
-        // A save from before the component restarted may still be running. Finish it first, so that
-        // it cannot overwrite `saved_version` after the reset below.
+        // A save from before the component restarted may still be running.
         self.finish_saving(component).await;
-        // A restarted component numbers its versions from zero again.
-        self.saved_version = 0;
         let session = self.session.get(component.epoch);
         (session.store, session.cleanup) = (None, None);
         self.recovering = None;
@@ -79,7 +74,7 @@ impl Checkpointer {
             return Ok(());
         }
         match &mut store {
-            Store::Objects(objects) => objects.finish_load(component, &mut self.saved_version)?,
+            Store::Objects(objects) => objects.finish_load(component)?,
             Store::Directory(directory) => directory.finish_load(component)?,
         }
         if has_parts && matches!(store, Store::Directory(_)) {
@@ -96,12 +91,12 @@ impl Checkpointer {
 /// Returns `None` if the replica has no store. A failure of the store stops the replica.
 async fn read(component: &mut DrivenInstance) -> Result<Option<ReadCheckpoint>, LoopExit> {
     let store = match (component.options.objects.clone(), component.options.directory.clone()) {
-        (Some(objects), _) => Store::Objects(ObjectStoreSession::new(Arc::new(ObjectCheckpoints::new(objects)))),
+        (Some(objects), _) => Store::Objects(ObjectStoreSession::new(objects)),
         (None, Some(path)) => Store::Directory(DirectorySession::new(path, &component.options.config.cluster)),
         (None, None) => return Ok(None),
     };
     let loaded = match &store {
-        Store::Objects(objects) => announcing(component, objects.archive.load()).await?,
+        Store::Objects(objects) => announcing(component, objects.load()).await?,
         Store::Directory(directory) => announcing(component, directory.load()).await?,
     };
     Ok(Some(ReadCheckpoint { loaded: loaded.map_err(|error| not_started(error.0))?, store }))

@@ -1,0 +1,178 @@
+//! The layout of a bucket, which `dayfly_common::storage::archive` defines for all hosts.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+
+use dayfly_bucket_log::S3Location;
+use dayfly_common::storage::archive::{ObjectCheckpoints, PartSink, ReplicaAccess};
+use dayfly_common::storage::{BundlePart, LoadedValues, SavedParts};
+
+use super::job::{Job, bundle_parts, job, poll_job};
+use super::layout::{CompactionProgress, Layout, Merged, SaveJob};
+use super::object_client::ObjectClient;
+use crate::context::Context;
+use crate::credentials::CredentialSource;
+use crate::replica::Saved;
+
+/// How long the requests of a load are repeated. Its failure stops the replica.
+const LOAD_PATIENCE: Duration = Duration::from_secs(20);
+/// The same for a save, for which responses or a freeze may be waiting. Once one has failed, the
+/// next ones make a single attempt.
+const SAVE_PATIENCE: Duration = Duration::from_secs(5);
+
+type Archive = Rc<ObjectCheckpoints<ObjectClient>>;
+/// A call of the replica that a cleanup waits for.
+type PendingCall = Rc<Cell<Option<Box<dyn FnOnce(&mut Context)>>>>;
+
+pub struct Objects {
+    client: ObjectClient,
+    archive: Archive,
+    cleanup: Option<Job<Result<(), String>>>,
+    call: PendingCall,
+    /// Whether the latest save has failed. No cleanup begins then.
+    is_failing: bool,
+}
+
+impl Objects {
+    pub fn new(location: S3Location, credentials: CredentialSource, seed: u64) -> Self {
+        let client = ObjectClient::new(location, credentials, seed);
+        let archive = Rc::new(ObjectCheckpoints::new(client.clone()));
+        Self { client, archive, cleanup: None, call: PendingCall::default(), is_failing: false }
+    }
+
+    fn is_cleanup_due(&self) -> bool {
+        self.cleanup.is_none() && !self.is_failing && self.archive.is_cleanup_due()
+    }
+
+    fn begin_cleanup(&mut self, cx: &mut Context) {
+        let replica = ArchivedReplica { archive: Rc::clone(&self.archive), call: Rc::clone(&self.call) };
+        let cleanup = self.archive.begin_cleanup(cx.replica.folding_generation());
+        self.cleanup = cleanup.map(|cleanup| job(&self.archive, async move |it| it.clean_up(cleanup, &replica).await));
+    }
+}
+
+impl Layout for Objects {
+    fn name(&self) -> &'static str {
+        "data"
+    }
+
+    fn value_name(&self, key: &str) -> String {
+        format!("{}/{key}", self.client)
+    }
+
+    fn load(&mut self) -> Job<Result<LoadedValues, String>> {
+        // The former archive would skip the objects that it has already read.
+        self.abandon_compaction();
+        self.archive = Rc::new(ObjectCheckpoints::new(self.client.clone()));
+        self.client.set_patience(LOAD_PATIENCE);
+        job(&self.archive, async |it| it.load().await)
+    }
+
+    fn note_merged(&mut self, Merged { version, needs_resealing }: Merged, now: Duration) {
+        self.archive.note_loaded(version);
+        if needs_resealing {
+            self.archive.replace_all();
+        }
+        self.note_saved(true, now);
+    }
+
+    fn note_reset(&mut self) {
+        self.abandon_compaction();
+    }
+
+    fn save(&mut self, cx: &mut Context) -> Option<SaveJob> {
+        let Saved { version, parts } = cx.replica.save(self.archive.version());
+        if parts.is_empty() {
+            return None;
+        }
+        let (changed, delta) = (SavedParts { version, parts: bundle_parts(parts) }, cx.replica.take_journal());
+        Some(job(&self.archive, async |it| it.append(changed, delta.map(bundle_parts)).await.map(|()| None)))
+    }
+
+    fn note_saved(&mut self, is_stored: bool, _now: Duration) {
+        self.is_failing = !is_stored;
+        self.client.set_patience(if is_stored { SAVE_PATIENCE } else { Duration::ZERO });
+    }
+
+    fn request_compaction(&mut self, cx: &Context, _is_awaited: bool) {
+        self.archive.request_cleanup(cx.state.is_leaving);
+    }
+
+    fn is_compacting(&self) -> bool {
+        self.cleanup.is_some() || self.is_cleanup_due()
+    }
+
+    fn compact(&mut self, cx: &mut Context, may_begin: bool, _is_awaited: bool) -> CompactionProgress {
+        if may_begin && self.is_cleanup_due() {
+            self.begin_cleanup(cx);
+        }
+        match poll_job(&mut self.cleanup) {
+            Some(Err(reason)) => return CompactionProgress::Failed(reason),
+            Some(Ok(())) => self.archive.unread().into_iter().for_each(|problem| cx.log("warn", problem)),
+            // A frozen replica continues the cleanup when it wakes.
+            None if may_begin && let Some(call) = self.call.take() => call(cx),
+            None => return CompactionProgress::Waits,
+        }
+        CompactionProgress::Advanced
+    }
+
+    fn abandon_compaction(&mut self) {
+        self.cleanup = None;
+        self.call.take();
+    }
+
+    fn begin_pass(&mut self, cx: &Context) {
+        self.client.set_time(cx.clock.now());
+    }
+
+    fn end_pass(&mut self, cx: &mut Context) {
+        self.client.io().send(&mut cx.commands);
+    }
+
+    fn due(&self, _may_compact: bool) -> Option<Duration> {
+        self.client.wake_at()
+    }
+}
+
+struct ArchivedReplica {
+    archive: Archive,
+    call: PendingCall,
+}
+
+impl ArchivedReplica {
+    /// The job is dropped if the replica discards its state, so it never sees such a result.
+    async fn call<T: 'static>(&self, call: impl FnOnce(&mut Context) -> T + 'static) -> Result<T, String> {
+        let result = Rc::new(Cell::new(None));
+        let slot = Rc::clone(&result);
+        self.call.set(Some(Box::new(move |cx| slot.set(Some(call(cx))))));
+        Ok(poll_fn(|_| result.take().map_or(Poll::Pending, Poll::Ready)).await)
+    }
+}
+
+impl PartSink for ArchivedReplica {
+    async fn join(&self, _key: String, parts: Vec<BundlePart>) -> Result<Option<String>, String> {
+        self.call(move |cx| {
+            let mut join = |part: &BundlePart| cx.replica.load(&part.chunk).map(|effects| cx.take(effects)).err();
+            parts.iter().fold(None, |rejection, part| join(part).or(rejection))
+        })
+        .await
+    }
+}
+
+impl ReplicaAccess for ArchivedReplica {
+    async fn retired(&self, writers: Vec<String>) -> Result<Vec<String>, String> {
+        self.call(move |cx| cx.replica.retired(&writers)).await
+    }
+
+    async fn snapshot(&self) -> Result<(Vec<BundlePart>, Vec<String>), String> {
+        let archive = Rc::clone(&self.archive);
+        self.call(move |cx| {
+            let unsaved = cx.replica.save(archive.version()).parts.into_iter().map(|part| part.key).collect();
+            (bundle_parts(cx.replica.save(0).parts), unsaved)
+        })
+        .await
+    }
+}
