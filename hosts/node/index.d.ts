@@ -88,7 +88,7 @@ export interface Settings {
   name: string;
   region: string;
   zone: string;
-  /** Default: `stored` with a directory in `data` and no broker log, otherwise `broker`. */
+  /** Default: `stored` with `data` and no broker log, otherwise `broker`. */
   confirm: "local" | "broker" | "stored";
   strictConfirm: boolean;
   queueType: "classic" | "quorum";
@@ -125,7 +125,7 @@ export interface Settings {
   brokerLogMib: number;
   /**
    * The directory in which the state is saved, or `":memory:"` for none. Required without `broker`.
-   * Only replicas that use RabbitMQ can share a directory.
+   * Replicas that use RabbitMQ can share a directory, or a bucket named as `s3://BUCKET/PREFIX`.
    */
   data: string;
   saveSeconds: number;

@@ -25,11 +25,15 @@ export class MemoryBucket {
   writeIntervalMs = 0;
   /** What the store puts in front of an ETag in a response. */
   etagPrefix = "";
+  /** The size of a page of a listing. */
+  keysPerPage = 1000;
   #address;
+  #cluster;
   #databases = [];
 
-  static async start(t) {
+  static async start(t, cluster = "main") {
     const bucket = new MemoryBucket();
+    bucket.#cluster = cluster;
     t.after(() => bucket.#close());
     bucket.#address = await listen(t, createServer(bucket.#serve.bind(bucket)));
     return bucket;
@@ -39,7 +43,7 @@ export class MemoryBucket {
   settings(user) {
     return {
       broker: "s3://bucket/app",
-      cluster: "main",
+      cluster: this.#cluster,
       bucketEndpoint: `http://${this.#address}`,
       bucketAccessKeyId: user,
       bucketSecretAccessKey: "made-up",
@@ -56,7 +60,7 @@ export class MemoryBucket {
   /** Runs `dayfly doctor`, and returns its exit `code` and its output. */
   doctor(...args) {
     const store = ["--bucket-endpoint", `http://${this.#address}`, "--bucket-access-key-id", "doctor"];
-    const command = ["doctor", "--broker", "s3://bucket/app", "--cluster", "main", ...store, ...args];
+    const command = ["doctor", "--broker", "s3://bucket/app", "--cluster", this.#cluster, ...store, ...args];
     const env = { ...process.env, DAYFLY_BUCKET_SECRET_ACCESS_KEY: "made-up" };
     return new Promise((resolve) => {
       execFile(setting("DAYFLY"), command, { env }, (error, output) => resolve({ code: error?.code ?? 0, output }));
@@ -81,21 +85,34 @@ export class MemoryBucket {
   async #serve(request, response) {
     const body = await buffer(request).catch(() => undefined);
     if (!body) return;
-    const name = new URL(request.url, "http://store").pathname.replace(/^\/bucket\/?(app\/main\/)?/, "");
+    const url = new URL(request.url, "http://store");
+    const name = decodeURIComponent(url.pathname)
+      .replace(/^\/bucket\/?/, "")
+      .replace(`app/${this.#cluster}/`, "");
     const { method, headers } = request;
     const summary = { method, name, headers, user: /Credential=(\w+)/.exec(headers.authorization)[1] };
     this.requests.push(summary);
-    const reply = (await this.intercept(summary)) ?? this.#apply(summary, body);
+    const reply = (await this.intercept(summary)) ?? (name ? this.#apply(summary, body) : this.#list(url.searchParams));
     summary.bytes = reply.status === 200 ? (reply.body?.length ?? 0) : 0;
     if (reply.etag) response.setHeader("etag", this.etagPrefix + reply.etag);
-    response.writeHead(reply.status, reply.headers).end(reply.body);
+    response.statusCode = reply.status;
+    response.setHeaders(new Headers(reply.headers)).end(reply.body);
+  }
+
+  #list(query) {
+    const names = [...this.objects.keys()].filter((name) => name > (query.get("continuation-token") ?? "")).sort();
+    const page = names.slice(0, this.keysPerPage);
+    const entries = page.map((name) => {
+      const { body, writtenAt = 0 } = this.objects.get(name);
+      const time = `<LastModified>${new Date(writtenAt).toISOString()}</LastModified>`;
+      return `<Contents><Key>app/${this.#cluster}/${name}</Key>${time}<Size>${body.length}</Size></Contents>`;
+    });
+    const next = `<IsTruncated>true</IsTruncated><NextContinuationToken>${page.at(-1)}</NextContinuationToken>`;
+    const end = page.length < names.length ? next : "";
+    return { status: 200, body: `<ListBucketResult>${entries.join("")}${end}</ListBucketResult>` };
   }
 
   #apply({ method, name, headers }, body) {
-    if (!name) {
-      const keys = [...this.objects.keys()].map((key) => `<Contents><Key>app/main/${key}</Key></Contents>`);
-      return { status: 200, body: `<ListBucketResult>${keys.join("")}</ListBucketResult>` };
-    }
     if (method === "DELETE") {
       this.objects.delete(name);
       return { status: 204 };
