@@ -69,7 +69,8 @@ test("concurrent hits", async (t) => {
     store.init({ windowMs: HOUR_MS });
     await db.pncounter("overflow/b").increment(2n ** 63n - 1n, { expiresIn: 3600 });
     const seen = await Promise.all([hit("a"), counts([store.increment("b")]), hit("ca")]);
-    assert.deepEqual([seen.flat(), paths.slice(1)], [[1, "overflow", 1, 2], [GROUP]]);
+    assert.deepEqual(seen.flat(), [1, "overflow", 1, 2]);
+    assert.deepEqual(paths.slice(1), [GROUP, "/v1/data/pncounter"], "only the rejected hit is repeated");
   });
 
   await t.test("keep their own signals and deadlines", async () => {

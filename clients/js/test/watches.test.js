@@ -77,12 +77,14 @@ test("watches", async (t) => {
     const [db, register] = [client(seen.url), writer.lwwregister("streamed/3")];
     const watches = times(10, (at) => db.lwwregister(`streamed/${at}`).watch());
     await nextOfAll(watches);
+    // The feed pauses while no consumer waits, as when a write's response comes after its change.
+    const waiting = next(watches[0]);
     for (const value of [...times(50, (at) => at + 1), null, 1]) {
       const [received] = await Promise.all([next(watches[3]), value ? register.set(value) : register.delete()]);
       assert.equal(received, value);
     }
     assert.ok(seen.polls + seen.streams < 20, `${seen.polls} polls and ${seen.streams} streams`);
-    await end(watches);
+    await Promise.all([end(watches), waiting]);
   });
 
   await t.test("poll behind a proxy that buffers streams", async (t) => {
