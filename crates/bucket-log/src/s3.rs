@@ -135,7 +135,8 @@ impl S3Location {
         signed
     }
 
-    /// Builds the request for a page of keys. `token` is the [`ListedPage::next`] of the page before.
+    /// Builds the request for a page of keys. `token` is the [`ListedPage::next`] of the page
+    /// before.
     pub fn listing(&self, token: Option<&str>, credentials: &Credentials, now_ms: u64) -> S3Request {
         let token = token.map(|token| format!("continuation-token={}&", utf8_percent_encode(token, IN_QUERIES)));
         let prefix = utf8_percent_encode(&self.prefix, IN_QUERIES);

@@ -112,7 +112,7 @@ pub struct RunState {
 
 /// The effects that hold until the next call.
 #[derive(Default, PartialEq, Eq)]
-struct LastingEffects {
+struct EffectsSummary {
     next_tick: Option<u64>,
     serve_anyone: bool,
     quiet: bool,
@@ -120,7 +120,7 @@ struct LastingEffects {
     done_with: u64,
 }
 
-impl From<&Effects> for LastingEffects {
+impl From<&Effects> for EffectsSummary {
     fn from(&Effects { next_tick, serve_anyone, quiet, replay, done_with, .. }: &Effects) -> Self {
         Self { next_tick, serve_anyone, quiet, replay, done_with }
     }
@@ -142,7 +142,7 @@ pub struct Context {
     pub counters: HostCounters,
     /// Whether the replica has returned new effects since the last `poll`.
     pub has_new_effects: bool,
-    last_effects: LastingEffects,
+    last_effects: EffectsSummary,
 }
 
 impl Context {
@@ -167,7 +167,7 @@ impl Context {
             events: VecDeque::new(),
             counters: HostCounters::default(),
             has_new_effects: false,
-            last_effects: LastingEffects::default(),
+            last_effects: EffectsSummary::default(),
             name,
             settings,
             clock,
@@ -189,7 +189,7 @@ impl Context {
     }
 
     pub fn take(&mut self, effects: Effects) {
-        (self.last_effects, self.has_new_effects) = (LastingEffects::from(&effects), true);
+        (self.last_effects, self.has_new_effects) = (EffectsSummary::from(&effects), true);
         let Effects { frames, next_tick, serve_anyone, quiet, started_anew, replay, done_with } = effects;
         let effects =
             dayfly_driver::Effects { frames, next_tick, serve_anyone, quiet, started_anew, replay, done_with };
@@ -205,7 +205,7 @@ impl Context {
     pub fn invoke(&mut self, request: &Request) -> (PlainResponse, Option<FrameId>) {
         let Response { status, headers, body, after, effects } = self.replica.invoke(request);
         // Most reads repeat the previous effects. Skipping those saves reading the clocks.
-        if !effects.frames.is_empty() || effects.started_anew || LastingEffects::from(&effects) != self.last_effects {
+        if !effects.frames.is_empty() || effects.started_anew || EffectsSummary::from(&effects) != self.last_effects {
             self.take(effects);
         }
         (PlainResponse { status, headers, body: body.into() }, after)

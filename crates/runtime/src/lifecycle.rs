@@ -58,7 +58,8 @@ impl Lifecycle {
     }
 
     /// Takes the next step of a start, suspension or shutdown. Returns whether there was one. The
-    /// start `began` at the given time, and the others wait while the replica `has_unserved` requests.
+    /// start `began` at the given time, and the others wait while the replica `has_unserved`
+    /// requests.
     pub fn advance(&mut self, host: &mut Host, began: Duration, has_unserved: bool) -> bool {
         let can_run_tasks = host.can_run_tasks();
         let cx = &mut host.cx;

@@ -16,7 +16,8 @@ use crate::bindings::dayfly::replica as wit;
 /// The replica whose interfaces a WebAssembly component imports.
 pub struct ImportedReplica;
 
-/// Declares each method of [`Replica`], and the import with which [`ImportedReplica`] implements it.
+/// Declares each method of [`Replica`], and the import with which [`ImportedReplica`] implements
+/// it.
 macro_rules! calls {
     ($($method:ident = $interface:ident::$function:ident($($name:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
         /// One instance of the replica component.

@@ -174,7 +174,8 @@ impl Storage {
         self.shared().into_iter().for_each(|store| store.missed.note_away(cx.clock.steady()));
     }
 
-    /// Ends the recovery, or begins or continues a load or a save. Returns whether one has finished.
+    /// Ends the recovery, or begins or continues a load or a save. Returns whether one has
+    /// finished.
     pub fn advance_saves(&mut self, cx: &mut Context) -> bool {
         let Some(saves) = self.saves_mut() else { return false };
         saves.layout.begin_pass(cx);

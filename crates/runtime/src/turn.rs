@@ -145,7 +145,8 @@ impl Parts {
             while self.step(|it| it.queue.run_poll(&mut it.host, &mut it.watches)) {}
         }
         if !self.watches.is_empty() {
-            // After a pause of the process, a client whose token has expired must not get an update.
+            // After a pause of the process, a client whose token has expired must not get an
+            // update.
             self.expire_requests();
             self.step(|it| it.watches.notify(&mut it.host));
         }

@@ -95,8 +95,8 @@ class Window(ABC):
         slots, ends_at, is_skipped = yield from self.add(cost, limit)
         if is_skipped or sum(slots.values()) <= limit:
             return slots, not is_skipped
-        # A replica's check misses held hits, and a retry may return those of other replicas. The hit has
-        # taken effect, so its refund need not wait for those of earlier hits.
+        # A replica's check misses held hits, and a retry may return those of other replicas. The
+        # hit has taken effect, so its refund need not wait for those of earlier hits.
         self._claims = None
         yield from self._refund(cost, ends_at)
         return {at: count - cost if at == ends_at else count for at, count in slots.items()}, False

@@ -42,7 +42,8 @@ pub trait ObjectBackend: fmt::Display {
     fn list(&self) -> impl Future<Output = Result<BTreeMap<String, usize>, String>>;
     /// Downloads an object whose listed size is `bytes`. Returns `None` if it no longer exists.
     fn get(&self, key: String, bytes: usize) -> impl Future<Output = Result<Option<Vec<u8>>, String>>;
-    /// Uploads an object atomically. After an error, the object may exist or may still appear later.
+    /// Uploads an object atomically. After an error, the object may exist or may still appear
+    /// later.
     fn put(&self, key: String, body: Vec<u8>) -> impl Future<Output = Result<(), String>>;
     /// Deletes an object. Succeeds if the object does not exist.
     fn delete(&self, key: String) -> impl Future<Output = Result<(), String>>;
@@ -190,7 +191,8 @@ impl<B: ObjectBackend> ObjectCheckpoints<B> {
         lock(&self.schedule).is_due()
     }
 
-    /// Returns the cleanup to run, if there is anything to do. `generation` is `folding.generation`.
+    /// Returns the cleanup to run, if there is anything to do. `generation` is
+    /// `folding.generation`.
     pub fn begin_cleanup(&self, generation: u64) -> Option<Cleanup> {
         lock(&self.schedule).begin(generation)
     }

@@ -38,7 +38,7 @@ struct ClientState {
     now: Cell<Now>,
     wake_at: Cell<Option<Duration>>,
     /// How long a request is repeated after transient failures.
-    patience: Cell<Duration>,
+    retry_timeout: Cell<Duration>,
 }
 
 /// Why an attempt has failed.
@@ -49,9 +49,9 @@ enum Failure {
 
 impl ObjectClient {
     pub fn new(location: S3Location, credentials: CredentialSource, seed: u64) -> Self {
-        let (role, io, wake_at, patience) = Default::default();
+        let (role, io, wake_at, retry_timeout) = Default::default();
         let (rng, now) = (Rng::new(seed).into(), Now { wall: Duration::ZERO, steady: Duration::ZERO }.into());
-        Self(Rc::new(ClientState { location, credentials, role, io, rng, now, wake_at, patience }))
+        Self(Rc::new(ClientState { location, credentials, role, io, rng, now, wake_at, retry_timeout }))
     }
 
     pub fn io(&self) -> &StoreClient {
@@ -68,8 +68,8 @@ impl ObjectClient {
         self.0.wake_at.get()
     }
 
-    pub fn set_patience(&self, patience: Duration) {
-        self.0.patience.set(patience);
+    pub fn set_retry_timeout(&self, retry_timeout: Duration) {
+        self.0.retry_timeout.set(retry_timeout);
     }
 
     fn steady(&self) -> Duration {
@@ -127,10 +127,10 @@ impl ObjectClient {
         ListedPage::parse(&body).filter(|_| status == 200).ok_or_else(|| failure_of(status, outcome_of(status, body)))
     }
 
-    /// Every request is idempotent, because a key is only ever written with the same bytes. `action`
-    /// describes the request in an error, after the bucket's URL.
+    /// Every request is idempotent, because a key is only ever written with the same bytes.
+    /// `action` describes the request in an error, after the bucket's URL.
     async fn retry<T>(&self, action: &str, attempt: impl AsyncFn() -> Result<T, Failure>) -> Result<T, String> {
-        let (deadline, mut backoff_ms) = (self.steady() + self.0.patience.get(), BACKOFF_MS.0);
+        let (deadline, mut backoff_ms) = (self.steady() + self.0.retry_timeout.get(), BACKOFF_MS.0);
         loop {
             match attempt().await {
                 Ok(result) => return Ok(result),

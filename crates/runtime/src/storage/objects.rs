@@ -18,10 +18,10 @@ use crate::credentials::CredentialSource;
 use crate::replica::Saved;
 
 /// How long the requests of a load are repeated. Its failure stops the replica.
-const LOAD_PATIENCE: Duration = Duration::from_secs(20);
+const LOAD_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The same for a save, for which responses or a freeze may be waiting. Once one has failed, the
 /// next ones make a single attempt.
-const SAVE_PATIENCE: Duration = Duration::from_secs(5);
+const SAVE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Archive = Rc<ObjectCheckpoints<ObjectClient>>;
 /// A call of the replica that a cleanup waits for.
@@ -67,7 +67,7 @@ impl Layout for Objects {
         // The former archive would skip the objects that it has already read.
         self.abandon_compaction();
         self.archive = Rc::new(ObjectCheckpoints::new(self.client.clone()));
-        self.client.set_patience(LOAD_PATIENCE);
+        self.client.set_retry_timeout(LOAD_RETRY_TIMEOUT);
         job(&self.archive, async |it| it.load().await)
     }
 
@@ -94,7 +94,7 @@ impl Layout for Objects {
 
     fn note_saved(&mut self, is_stored: bool, _now: Duration) {
         self.is_failing = !is_stored;
-        self.client.set_patience(if is_stored { SAVE_PATIENCE } else { Duration::ZERO });
+        self.client.set_retry_timeout(if is_stored { SAVE_RETRY_TIMEOUT } else { Duration::ZERO });
     }
 
     fn request_compaction(&mut self, cx: &Context, _is_awaited: bool) {

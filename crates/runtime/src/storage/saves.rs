@@ -134,7 +134,8 @@ impl<L: Layout + ?Sized> SaveQueue<L> {
         match self.loader.recover(cx, &mut self.layout) {
             Err(reason) => cx.stop(Some(reason)),
             Ok(()) => {
-                // The journal lacks the recovered data, so no delta may be stored before a checkpoint.
+                // The journal lacks the recovered data, so no delta may be stored before a
+                // checkpoint.
                 cx.deltas.is_behind = true;
                 self.request_save(SaveRequest::Periodic);
                 cx.log("warn", "recovered the damaged data from a peer or the broker log");

@@ -17,7 +17,7 @@ use super::disk::Disk;
 use super::instance::WasmtimeReplica;
 
 const START_MS: u64 = 1_800_000_000_000;
-const PATIENCE_MS: u64 = 600_000;
+const RESPONSE_TIMEOUT_MS: u64 = 600_000;
 
 static COMPONENT: LazyLock<Runtime> = LazyLock::new(|| {
     Runtime::new(dayfly_embed::COMPONENT, Limits { instances: 32, ..Limits::default() }).expect("it compiles")
@@ -105,7 +105,7 @@ impl Host {
     }
 
     pub fn wait_for(&mut self, id: u32) -> Response {
-        let deadline_ms = self.now_ms() + PATIENCE_MS;
+        let deadline_ms = self.now_ms() + RESPONSE_TIMEOUT_MS;
         loop {
             if let Some(response) = self.responses.remove(&id) {
                 return response;
