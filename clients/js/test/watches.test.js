@@ -3,6 +3,7 @@ import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { Readable } from "node:stream";
 import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
 import { effect, reactive, readonly, ref } from "@vue/reactivity";
 import { Dayfly } from "dayfly";
@@ -77,14 +78,14 @@ test("watches", async (t) => {
     const [db, register] = [client(seen.url), writer.lwwregister("streamed/3")];
     const watches = times(10, (at) => db.lwwregister(`streamed/${at}`).watch());
     await nextOfAll(watches);
-    // The feed pauses while no consumer waits, as when a write's response comes after its change.
-    const waiting = next(watches[0]);
     for (const value of [...times(50, (at) => at + 1), null, 1]) {
       const [received] = await Promise.all([next(watches[3]), value ? register.set(value) : register.delete()]);
       assert.equal(received, value);
+      // No consumer waits while this one works.
+      await setTimeout(40);
     }
     assert.ok(seen.polls + seen.streams < 20, `${seen.polls} polls and ${seen.streams} streams`);
-    await Promise.all([end(watches), waiting]);
+    await end(watches);
   });
 
   await t.test("poll behind a proxy that buffers streams", async (t) => {

@@ -59,7 +59,10 @@ def test_tasks_share_a_connection_and_stop_separately(urls: list[str]) -> None:
     asyncio.run(main())
 
 
-def test_shared_watches_need_no_request_per_change_and_see_an_earlier_value_return(urls: list[str]) -> None:
+@pytest.mark.parametrize("work_seconds", [0, 0.04])
+def test_shared_watches_need_no_request_per_change_and_see_an_earlier_value_return(
+    urls: list[str], work_seconds: float
+) -> None:
     paths = []
 
     async def note(request: httpx.Request) -> None:
@@ -75,6 +78,7 @@ def test_shared_watches_need_no_request_per_change_and_see_an_earlier_value_retu
             for value in [*range(1, 51), None, 1]:
                 write = register.set(value) if value else register.delete()
                 assert (await asyncio.gather(anext(watches[3]), write))[0] == value
+                await asyncio.sleep(work_seconds)
 
     asyncio.run(main())
     assert paths.count("/v1/watch") < 20

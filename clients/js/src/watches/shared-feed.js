@@ -112,7 +112,7 @@ export class SharedFeed {
   /** A stream reveals a frozen replica only after the default silence. */
   #mayStream() {
     if (!this.#canStream || this.#hasNewMembers) return false;
-    return [...this.#members].every(({ silenceMs }) => silenceMs >= SILENCE_MS) && this.#isAwaited();
+    return [...this.#members].every(({ silenceMs }) => silenceMs >= SILENCE_MS);
   }
 
   #body(/** @type {Subscription[]} */ members) {
@@ -141,7 +141,8 @@ export class SharedFeed {
     [this.#error, this.#hasConnected] = [undefined, true];
     for (const member of members) if (!member.isUntil) this.#stopDeadline(member);
     this.#deliver(members, json);
-    return { bytes, hasChanges: json.changes.length > 0 };
+    // A poll that is not held reports the first values of new watches, which are not changes.
+    return { bytes, hasChanges: holdSeconds > 0 && json.changes.length > 0 };
   }
 
   /** Reads one event stream. The poll that follows it reports any error, and fails over. */

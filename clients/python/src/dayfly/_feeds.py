@@ -249,8 +249,9 @@ class Feed:
             self._deliver(members, response.body)
             members, has_new_members = list(self._members), self._hold == 0
         yield Sleep(max(0, began + _PACE_SECONDS + response.size / _BYTES_PER_SECOND - time.monotonic()))
-        is_changing = response.body["changes"] and response.size < _EVENT_BYTES_MAX
-        if self._can_stream and is_changing and not has_new_members and any(it.waiters for it in members):
+        # A poll that is not held reports the first values of new watches, which are not changes.
+        is_changing = hold and response.body["changes"] and response.size < _EVENT_BYTES_MAX
+        if self._can_stream and is_changing and not has_new_members:
             yield from self._stream_shared(job, members)
 
     def _stream_shared(self, job: Job, members: list[Subscription]) -> Plan[None]:
