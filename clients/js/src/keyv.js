@@ -27,10 +27,8 @@ const deletion = (/** @type {string} */ key) => /** @type {const} */ ({ type: "l
 const namesOf = (/** @type {BatchChange[]} */ batch) => batch.map(({ key }) => key);
 
 /** An entry without a TTL does not count as small, since the room that it takes is never freed. */
-function isSmall(/** @type {BatchChange} */ operation) {
-  return (
-    Reflect.get(operation, "expiresIn") !== null && byteLength(Reflect.get(operation, "set") ?? 0) <= SMALL_BYTES_MAX
-  );
+function isSmall(/** @type {BatchChange & {expiresIn?: unknown, set?: unknown}} */ { expiresIn, set }) {
+  return expiresIn !== null && byteLength(set ?? 0) <= SMALL_BYTES_MAX;
 }
 
 /** Small entries are sent separately, since there may be room only for them. */
@@ -122,16 +120,9 @@ export class KeyvDayfly {
   }
 
   async #clear() {
-    const filter = /** @type {const} */ ({ prefix: this.#scope(), type: "lwwregister", limit: LARGE_VALUES_MAX });
-    /** @type {string | undefined} */
-    let after;
-    do {
-      /** @type {import("../index.js").Page} */
-      const { values, next } = await this.#db.page({ ...filter, after }, this.#read);
-      const deletions = values.map(({ key }) => deletion(key));
-      for (const batch of inBatches(deletions)) await this.#db.batch(batch, this.#write);
-      after = next;
-    } while (after);
+    const keys = await Array.fromAsync(this.#db.keys({ prefix: this.#scope() }, this.#read));
+    const deletions = keys.filter(({ type }) => type === "lwwregister").map(({ key }) => deletion(key));
+    for (const batch of inBatches(deletions)) await this.#db.batch(batch, this.#write);
   }
 
   async *iterator() {

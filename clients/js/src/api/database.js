@@ -7,7 +7,7 @@ import { FRESH_HEADER, isDataPath } from "../calls/fresh.js";
 import { WITH_DEADLINES } from "../calls/policy.js";
 import { CALL_OPTIONS, query, READ_OPTIONS, Transport, WRITE_OPTIONS } from "../calls/transport.js";
 import { Limiter } from "../limits/limiter.js";
-import { watch, WATCH_OPTIONS } from "../watches/watch.js";
+import { watch } from "../watches/watch.js";
 import { LOCAL } from "../wire/local.js";
 import { importLines } from "./backup.js";
 import { Trigger, View } from "./definitions.js";
@@ -162,19 +162,18 @@ export class Dayfly {
     return handles.toStanding(await this.page({ ...filter, rank: handles.rankedName(key) }, options));
   }
 
-  watchRank(/** @type {string} */ key, /** @type {Query | undefined} */ filter, /** @type {Options} */ options = {}) {
-    checkOptions(options, WATCH_OPTIONS);
-    return watch(
-      this.#transport,
-      `/v1/data${query({ ...filter, rank: handles.rankedName(key) })}`,
-      options,
-      handles.toStanding,
-    );
+  /**
+   * @param {string} key
+   * @param {Query | undefined} filter
+   * @param {Options | undefined} options
+   */
+  watchRank(key, filter, options) {
+    const path = `/v1/data${query({ ...filter, rank: handles.rankedName(key) })}`;
+    return watch(this.#transport, path, handles.toStanding, options);
   }
 
-  watch(/** @type {Query} */ filter = {}, /** @type {Options} */ options = {}) {
-    checkOptions(options, WATCH_OPTIONS);
-    return watch(this.#transport, `/v1/data${query(filter)}`, options, (page) => page);
+  watch(/** @type {Query | undefined} */ filter, /** @type {Options | undefined} */ options) {
+    return watch(this.#transport, `/v1/data${query(filter)}`, (page) => page, options);
   }
 
   export(/** @type {Query | undefined} */ filter, /** @type {Options | undefined} */ options) {
@@ -195,9 +194,8 @@ export class Dayfly {
     return Array.fromAsync(this.#pages("/v1/members", "members", {}, options));
   }
 
-  watchMembers(/** @type {Options} */ options = {}) {
-    checkOptions(options, WATCH_OPTIONS);
-    return watch(this.#transport, "/v1/members?limit=10000", options, ({ members }) => members);
+  watchMembers(/** @type {Options | undefined} */ options) {
+    return watch(this.#transport, "/v1/members?limit=10000", ({ members }) => members, options);
   }
 
   status(/** @type {Options | undefined} */ options) {
@@ -218,7 +216,7 @@ export class Dayfly {
     } while (filter.after);
   }
 
-  async #get(/** @type {string} */ path, /** @type {Query} */ filter = {}, /** @type {Options} */ options = {}) {
+  async #get(/** @type {string} */ path, /** @type {Query | undefined} */ filter, /** @type {Options} */ options = {}) {
     checkOptions(options, isDataPath(path) ? READ_OPTIONS : CALL_OPTIONS);
     // Status and membership are most useful when a replica lags, so these requests do not wait for
     // the session's writes.

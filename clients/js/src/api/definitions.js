@@ -4,8 +4,8 @@ import { bindMethods } from "../base/bind.js";
 import { checkOptions } from "../base/error.js";
 import { isObject, stringify } from "../base/json.js";
 import { isDataPath } from "../calls/fresh.js";
-import { CALL_OPTIONS, query, READ_OPTIONS, segment, WRITE_OPTIONS } from "../calls/transport.js";
-import { sendRead, watch, WATCH_OPTIONS } from "../watches/watch.js";
+import { CALL_OPTIONS, READ_OPTIONS, segment, WRITE_OPTIONS } from "../calls/transport.js";
+import { sendRead, watch } from "../watches/watch.js";
 import { toWire } from "./handles.js";
 
 /**
@@ -39,14 +39,11 @@ class Defined {
 
   async _ask(/** @type {string | undefined} */ until, /** @type {Options} */ options = {}) {
     checkOptions(options, !until && isDataPath(this.#path) ? READ_OPTIONS : CALL_OPTIONS);
-    return (
-      await sendRead(this.#transport, { path: this.#path + query({ until }), until: until !== undefined }, options)
-    ).json;
+    return (await sendRead(this.#transport, this.#path, { until }, options)).json;
   }
 
-  _watch(/** @type {(json: any) => unknown} */ pick, /** @type {Options} */ options = {}) {
-    checkOptions(options, WATCH_OPTIONS);
-    return watch(this.#transport, this.#path, options, pick);
+  _watch(/** @type {Options | undefined} */ options) {
+    return watch(this.#transport, this.#path, ({ value }) => value, options);
   }
 }
 
@@ -65,7 +62,7 @@ export class View extends Defined {
   }
 
   watch(/** @type {Options | undefined} */ options) {
-    return this._watch(({ value }) => value, options);
+    return this._watch(options);
   }
 }
 

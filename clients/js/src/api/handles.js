@@ -6,7 +6,7 @@ import { isObject, stringify } from "../base/json.js";
 import { asStep, modeOf, READ } from "../calls/claims.js";
 import { TURN } from "../calls/policy.js";
 import { CALL_OPTIONS, query, READ_OPTIONS, segment, WRITE_OPTIONS } from "../calls/transport.js";
-import { watch, WATCH_OPTIONS } from "../watches/watch.js";
+import { watch } from "../watches/watch.js";
 import { readRest, readWhole } from "./pages.js";
 
 /**
@@ -103,11 +103,10 @@ class Handle {
   /**
    * @param {Query} parameters
    * @param {(json: any) => unknown} pick
-   * @param {Options} options
+   * @param {Options | undefined} options
    */
-  _watch(parameters, pick, options = {}) {
-    checkOptions(options, WATCH_OPTIONS);
-    return watch(this.#transport, this.#path + query(parameters), options, pick);
+  _watch(parameters, pick, options) {
+    return watch(this.#transport, this.#path + query(parameters), pick, options);
   }
 
   _page(/** @type {ValueBody | undefined} */ json) {
@@ -137,9 +136,7 @@ class Handle {
   _post(operation, argument, options, prefer) {
     checkOptions(options, UPDATE_OPTIONS);
     if (argument === undefined) throw new TypeError(`${operation} needs a value`);
-    const wire = ttlToWire(options);
-    wire[operation] = argument;
-    return this._send(finishWire(wire, options.ttlIfNone), options, prefer);
+    return this._send(withExpiry({ [operation]: argument }, options), options, prefer);
   }
 
   /**
@@ -227,9 +224,8 @@ class Collection extends Handle {
     return (await this._ask({ contains: stringify(items) }, options)).json.contains;
   }
 
-  async page(/** @type {PageOptions} */ options = {}) {
-    const { limit = PAGE_SIZE, after, ...rest } = options;
-    return this._page((await this._ask({ limit, after }, rest)).json);
+  async page(/** @type {PageOptions} */ { limit = PAGE_SIZE, after, ...options } = {}) {
+    return this._page((await this._ask({ limit, after }, options)).json);
   }
 
   async *pages(/** @type {PageOptions} */ options = {}) {
@@ -252,9 +248,8 @@ class Collection extends Handle {
     return this._watch({ contains: stringify([item]) }, ({ contains }) => contains[0], options);
   }
 
-  watchPage(/** @type {PageOptions} */ options = {}) {
-    const { limit = PAGE_SIZE, after, ...rest } = options;
-    return this._watch({ limit, after }, (/** @type {ValueBody | undefined} */ json) => this._page(json), rest);
+  watchPage(/** @type {PageOptions} */ { limit = PAGE_SIZE, after, ...options } = {}) {
+    return this._watch({ limit, after }, (/** @type {ValueBody | undefined} */ json) => this._page(json), options);
   }
 }
 
@@ -303,24 +298,20 @@ export class FieldMap extends Collection {
     return (await this._ask({ fields: stringify(names) }, options)).json?.value ?? {};
   }
 
-  async top(/** @type {number} */ count, /** @type {RankOptions} */ options = {}) {
-    const { order, ...rest } = options;
-    return (await this._ask({ top: String(count), order }, rest)).json?.top ?? [];
+  async top(/** @type {number} */ count, /** @type {RankOptions} */ { order, ...options } = {}) {
+    return (await this._ask({ top: String(count), order }, options)).json?.top ?? [];
   }
 
-  async rank(/** @type {string} */ field, /** @type {RankOptions} */ options = {}) {
-    const { order, ...rest } = options;
-    return toStanding((await this._ask({ rank: rankedName(field), order }, rest)).json);
+  async rank(/** @type {string} */ field, /** @type {RankOptions} */ { order, ...options } = {}) {
+    return toStanding((await this._ask({ rank: rankedName(field), order }, options)).json);
   }
 
-  watchTop(/** @type {number} */ count, /** @type {RankOptions} */ options = {}) {
-    const { order, ...rest } = options;
-    return this._watch({ top: String(count), order }, ({ top }) => top, rest);
+  watchTop(/** @type {number} */ count, /** @type {RankOptions} */ { order, ...options } = {}) {
+    return this._watch({ top: String(count), order }, ({ top }) => top, options);
   }
 
-  watchRank(/** @type {string} */ field, /** @type {RankOptions} */ options = {}) {
-    const { order, ...rest } = options;
-    return this._watch({ rank: rankedName(field), order }, toStanding, rest);
+  watchRank(/** @type {string} */ field, /** @type {RankOptions} */ { order, ...options } = {}) {
+    return this._watch({ rank: rankedName(field), order }, toStanding, options);
   }
 }
 
@@ -339,16 +330,15 @@ export class Pair extends Collection {
  */
 export function toWire(/** @type {unknown} */ operation) {
   if (!isObject(operation)) throw new TypeError("an operation must be an object");
-  const { expiresIn, expiresAt, ttlIfNone, ...rest } = operation;
-  return finishWire(Object.assign(ttlToWire({ expiresIn, expiresAt }), rest), ttlIfNone);
+  const { expiresIn, expiresAt, ttlIfNone, ...change } = operation;
+  return withExpiry(change, { expiresIn, expiresAt, ttlIfNone });
 }
 
-/** @returns {Record<string, any>} */
-function ttlToWire(/** @type {import("../../index.js").Expiry} */ { expiresIn, expiresAt }) {
-  return { expires_in: expiresIn, expires_at: expiresAt instanceof Date ? expiresAt.getTime() : expiresAt };
-}
-
-function finishWire(/** @type {Record<string, any>} */ wire, /** @type {unknown} */ ttlIfNone) {
+/** @type {(change: Wire, expiry: import("../../index.js").Expiry) => Wire} */
+function withExpiry(change, { expiresIn, expiresAt, ttlIfNone }) {
+  const deadline = expiresAt instanceof Date ? expiresAt.getTime() : expiresAt;
+  /** @type {Wire} */
+  const wire = { expires_in: expiresIn, expires_at: deadline, ...change };
   if (ttlIfNone !== undefined && ttlIfNone !== false) wire.ttl_if_none = ttlIfNone;
   const amount = wire.increment ?? wire.decrement;
   if (Number.isInteger(amount) && !Number.isSafeInteger(amount)) {

@@ -18,14 +18,12 @@ import { sendRead } from "../watches/watch.js";
  * @param {Options} options
  */
 export async function readWhole(transport, path, parameters, options) {
-  const send = (/** @type {Query} */ all) =>
-    sendRead(transport, { path: path + query(all), until: "until" in parameters }, options);
   try {
-    return await send(parameters);
+    return await sendRead(transport, path, parameters, options);
   } catch (error) {
     if (/** @type {any} */ (error)?.code !== "answer_too_large") throw error;
   }
-  const first = await send({ ...parameters, after: "" });
+  const first = await sendRead(transport, path, { ...parameters, after: "" }, options);
   await readRest(transport, path, first.json, { fields: parameters.fields }, options);
   return first;
 }

@@ -57,9 +57,7 @@ export class Session {
   }
 
   clear() {
-    this.#writers.clear();
-    this.#replicas.clear();
-    this.#waived.clear();
+    for (const id of this.#writers.keys()) this.#forget(id);
     this.opaque = this.#joined = "";
   }
 

@@ -252,7 +252,7 @@ function toCallError(/** @type {unknown} */ cause, /** @type {Call} */ call) {
 }
 
 /** Builds a query string, omitting undefined parameters. */
-export function query(/** @type {Query} */ parameters) {
+export function query(/** @type {Query} */ parameters = {}) {
   let text = "";
   for (const name of Object.keys(parameters)) {
     const value = parameters[name];

@@ -34,7 +34,7 @@ export function saveBeforeResponse(request, sessions) {
     logouts.delete(request);
     if (!next || response.headersSent || !(isChanged || logout)) return end.apply(response, content);
     const release = hold(response);
-    Promise.all([logout, isChanged && save(session)])
+    Promise.all([logout, isChanged && promisedCall(session, session.save)])
       .finally(release)
       .then(() => end.apply(response, content))
       .catch((error) => {
@@ -45,9 +45,19 @@ export function saveBeforeResponse(request, sessions) {
   };
 }
 
-function save(/** @type {any} */ session) {
+/**
+ * Calls a session's method, and returns the outcome that it passes to its callback.
+ * @param {object} session
+ * @param {(callback: (error?: unknown) => void) => void} method
+ * @param {(error?: unknown) => void} [callback]
+ */
+function promisedCall(session, method, callback) {
   return new Promise((resolve, reject) => {
-    session.save((/** @type {unknown} */ error) => (error ? reject(error) : resolve(undefined)));
+    method.call(session, (error) => {
+      if (error) reject(error);
+      else resolve(undefined);
+      callback?.(error);
+    });
   });
 }
 
@@ -75,13 +85,7 @@ export function followLogout(/** @type {any} */ request) {
     const pair = request.headers.cookie?.split(";").find((/** @type {string} */ it) => it.includes(value));
     const { expires: _, ...attributes } = session.cookie.data;
     if (pair && !response.headersSent) response.clearCookie(pair.split("=")[0].trim(), attributes);
-    const ended = new Promise((resolve, reject) => {
-      destroy.call(session, (/** @type {unknown} */ error) => {
-        if (error) reject(error);
-        else resolve(undefined);
-        callback?.(error);
-      });
-    });
+    const ended = promisedCall(session, destroy, callback);
     // No response may be waiting for it.
     ended.catch(() => {});
     logouts.set(request, ended);

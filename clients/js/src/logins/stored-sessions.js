@@ -155,8 +155,9 @@ export class StoredSessions {
 
   /** @type {(id: string, expiresIn: number, options: import("../calls/policy.js").Options) => Promise<void>} */
   async #renew(id, expiresIn, options) {
-    const renewal = /** @type {const} */ ({ key: this.#prefix + id, expire: true, expiresIn });
-    const renewals = /** @type {const} */ (["lwwregister", "dwflag"]).map((type) => ({ type, ...renewal }));
+    const renewals = TYPES.map(
+      (type) => /** @type {const} */ ({ type, key: this.#prefix + id, expire: true, expiresIn }),
+    );
     // If the replica has no room for more unconfirmed writes, a later request renews the session.
     await this.#db.batch(renewals, options).catch(ignoring("busy"));
   }
@@ -183,12 +184,10 @@ export class StoredSessions {
 
   /** @returns {Promise<Set<string>>} */
   async validIds() {
-    const ids = new Set();
-    const flags = this.#db.list({ prefix: this.#prefix, type: "dwflag", limit: 1000 }, { fresh: this.#fresh });
-    for await (const { key, value } of flags) {
-      if (value) ids.add(key.slice(this.#prefix.length));
-    }
-    return ids;
+    const flags = await Array.fromAsync(
+      this.#db.list({ prefix: this.#prefix, type: "dwflag" }, { fresh: this.#fresh }),
+    );
+    return new Set(flags.filter(({ value }) => value).map(({ key }) => key.slice(this.#prefix.length)));
   }
 
   /** @returns {Promise<Map<string, StoredSession>>} */

@@ -25,6 +25,7 @@ export function deferred(/** @type {Error} */ cause) {
  */
 export function failIfUsed(request, error) {
   const { session, res: response } = request;
+  /** @type {Record<string, unknown>} */
   const values = { session, sessionID: request.sessionID };
   let [isUsed, hasFailed] = [false, false];
   for (const name of PROPERTIES) {
@@ -32,9 +33,9 @@ export function failIfUsed(request, error) {
       configurable: true,
       enumerable: true,
       // express-session reads both itself, until it has given the session its own `save`.
-      get: () => ((isUsed ||= Object.hasOwn(session, "save")), Reflect.get(values, name)),
+      get: () => ((isUsed ||= Object.hasOwn(session, "save")), values[name]),
       set(value) {
-        Reflect.set(values, name, value);
+        values[name] = value;
       },
     });
   }

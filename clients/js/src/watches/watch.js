@@ -1,7 +1,8 @@
 // The consumer's side of watches and of `until`.
 
+import { checkOptions } from "../base/error.js";
 import { aborted } from "../base/time.js";
-import { CALL_OPTIONS } from "../calls/transport.js";
+import { CALL_OPTIONS, query } from "../calls/transport.js";
 import { Subscription } from "./subscription.js";
 
 /**
@@ -13,16 +14,17 @@ import { Subscription } from "./subscription.js";
  * @property {(options: import("../calls/policy.js").Options) => AsyncIterable<unknown>} repeat Makes another such watch.
  */
 
-export const WATCH_OPTIONS = [...CALL_OPTIONS, "silenceMs", "whileHidden"];
+const WATCH_OPTIONS = [...CALL_OPTIONS, "silenceMs", "whileHidden"];
 
 /**
  * Yields `pick(body)` for the current value and each change, failing over between replicas.
  * @param {Transport} transport
  * @param {string} path
- * @param {import("../calls/policy.js").Options} options
  * @param {(body: any) => any} pick
+ * @param {import("../calls/policy.js").Options} options
  */
-export function watch(transport, path, options, pick) {
+export function watch(transport, path, pick, options = {}) {
+  checkOptions(options, WATCH_OPTIONS);
   const source = new WatchSource(transport, path, transport.withDefaults(options));
   const close = () => source.close();
   const generator = (async function* () {
@@ -40,7 +42,7 @@ export function watch(transport, path, options, pick) {
   generator.return = (/** @type {void} */ value) => (close(), stop(value));
   generator.throw = (/** @type {unknown} */ error) => (close(), fail(error));
   /** @type {WatchOrigin} */
-  const origin = { transport, path, repeat: (others) => watch(transport, path, { ...options, ...others }, pick) };
+  const origin = { transport, path, repeat: (others) => watch(transport, path, pick, { ...options, ...others }) };
   return Object.defineProperty(generator, "_origin", { value: () => origin });
 }
 
@@ -118,13 +120,15 @@ class WatchSource {
 /**
  * Sends a read. One with `until` waits on the connection that the client's watches share.
  * @param {Transport} transport
- * @param {{path: string, until?: boolean}} request
+ * @param {string} base
+ * @param {import("../calls/transport.js").Query} parameters
  * @param {import("../calls/policy.js").Options} options
  * @returns {Promise<{json?: any, headers?: import("../wire/http.js").ReplyHeaders}>}
  */
-export function sendRead(transport, request, options) {
-  if (!request.until) return transport.send(request, options);
-  const subscription = new Subscription(request.path, transport.withDefaults(options), true);
+export function sendRead(transport, base, parameters, options) {
+  const path = base + query(parameters);
+  if (parameters.until === undefined) return transport.send({ path }, options);
+  const subscription = new Subscription(path, transport.withDefaults(options), true);
   connect(transport, subscription, options.signal, () => subscription.fail(aborted(options.signal)));
   return subscription.take().then((json) => ({ json }));
 }

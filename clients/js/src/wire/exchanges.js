@@ -139,7 +139,6 @@ export class Exchanges {
   async #exchange(/** @type {Dispatch} */ { url, call, seconds }, /** @type {Cancellation} */ cancellation) {
     const { method, headers, body, stream, lane } = call;
     headers.set("prefer", allPreferences(call, seconds));
-    cancellation.check();
     const request = { method, path: protectName(call.path), headers, body, stream, lane };
     return this.#classify(url, call, await this.#send(url, request, cancellation));
   }

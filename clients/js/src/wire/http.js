@@ -31,10 +31,6 @@ export class Cancellation {
     this.isCancelled = true;
     this.onCancel?.();
   }
-
-  check() {
-    if (this.isCancelled) throw new Error("the request was cancelled");
-  }
 }
 
 /**
@@ -92,7 +88,7 @@ function sendWithNode(connections, { method, path, headers, body, lane = "read" 
       response.on("data", (/** @type {Uint8Array} */ chunk) => chunks.push(chunk)).on("error", fail);
       response.on("end", () => {
         connections.release(socket);
-        const head = { status: response.statusCode, headers: new NodeHeaders(response) };
+        const head = { status: response.statusCode, headers: replyHeaders(response.headers) };
         const content = chunks.length === 1 ? chunks[0] : Buffer.concat(chunks);
         /** @type {(error: Error | null, bytes: Uint8Array) => void} */
         const finish = (error, bytes) => (error ? fail(error) : resolve({ ...head, text: bytes.toString() }));
@@ -133,18 +129,7 @@ function requestHeaders({ host, protocol }, own, body) {
   return headers;
 }
 
-class NodeHeaders {
-  #all;
-
-  constructor(/** @type {{headers: Record<string, string>}} */ { headers }) {
-    this.#all = headers;
-  }
-
-  get(/** @type {string} */ name) {
-    return this.#all[name] ?? null;
-  }
-
-  has(/** @type {string} */ name) {
-    return name in this.#all;
-  }
+/** @returns {ReplyHeaders} */
+function replyHeaders(/** @type {Record<string, string>} */ all) {
+  return { get: (name) => all[name] ?? null, has: (name) => name in all };
 }

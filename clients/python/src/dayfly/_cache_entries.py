@@ -17,12 +17,12 @@ from typing import Any
 
 from ._cache_requests import CacheOutage, CacheRequests, Change, deletion, in_batches
 from ._client import Client, check_integration
-from ._cluster import Request
+from ._cluster import Request, read_request
 from ._errors import ignoring
 from ._eviction import DJANGO_PREFIX, SMALL_BYTES_MAX, Eviction
 from ._handles import segment
 from ._limit_windows import limit_key
-from ._values import Fresh, to_json
+from ._values import Fresh
 
 _TYPES = ("lwwregister", "pncounter", "ivar")
 # The size limit of a value, less room for the quotes and the name of the encoding.
@@ -204,8 +204,7 @@ class CacheEntries:
 
 
 def _reading(names: Iterable[str]) -> Request:
-    keys = [{"type": type, "key": name} for name in names for type in ("lwwregister", "pncounter")]
-    return Request("POST", "/v1/read", body=to_json(keys))
+    return read_request((type, name) for name in names for type in ("lwwregister", "pncounter"))
 
 
 def _creation(name: str, stored: int | str, seconds: float | None) -> list[Change]:

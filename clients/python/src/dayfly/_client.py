@@ -12,7 +12,7 @@ import httpx
 
 from ._backup import Import, ImportResult
 from ._claims import KeyName, listing, reading, writing
-from ._cluster import Cluster, Request, Settings
+from ._cluster import Cluster, Request, Settings, read_request
 from ._collections import KeyInfo, Order, Standing, to_key_info, to_standing
 from ._definitions import Trigger, View
 from ._drivers import Asyncio, Blocking
@@ -127,9 +127,8 @@ class _Database(Handles[M]):
         Values are in the order of `handles`. The result's `exists` is true if all keys exist.
         """
         handles = list(handles)
-        keys = [{"type": handle.type, "key": handle.key} for handle in handles]
-        claims = reading(KeyName(handle.type, handle.key) for handle in handles)
-        response = yield from self._reader(fresh).send(Request("POST", "/v1/read", body=to_json(keys), claims=claims))
+        names = [KeyName(handle.type, handle.key) for handle in handles]
+        response = yield from self._reader(fresh).send(read_request(names, claims=reading(names)))
         items = response.body["values"]
         values = [handle._value(item) for handle, item in zip(handles, items, strict=True)]
         return Reading(values, all("value" in item for item in items), response.headers.get("dayfly-context"))
@@ -146,15 +145,13 @@ class _Database(Handles[M]):
         self, prefix: str = "", *, page_size: int = 1000, fresh: Fresh | None = None
     ) -> StreamPlan[tuple[str, str]]:
         """Yields the name and type of each key with this prefix."""
-        request = Request("GET", "/v1/keys", {"prefix": prefix, "limit": page_size}, claims=listing(prefix))
+        request = _listing(prefix, None, "/v1/keys", limit=page_size)
         return self._pages(fresh, request, "keys", lambda key: (key["key"], key["type"]))
 
     @stream
     def key_details(self, prefix: str = "", *, page_size: int = 100, fresh: Fresh | None = None) -> StreamPlan[KeyInfo]:
         """Yields each key with this prefix, with its memory use, size and deadline."""
-        request = Request(
-            "GET", "/v1/keys", {"prefix": prefix, "limit": page_size, "details": "true"}, claims=listing(prefix)
-        )
+        request = _listing(prefix, None, "/v1/keys", limit=page_size, details="true")
         return self._pages(fresh, request, "keys", to_key_info)
 
     @call
@@ -298,8 +295,8 @@ class _Database(Handles[M]):
             request.query = {**request.query, "after": body["next"]}
 
 
-def _listing(prefix: str, type: str | None, **more: str | int | None) -> Request:
-    return Request("GET", "/v1/data", {"prefix": prefix, "type": type, **more}, claims=listing(prefix, type))
+def _listing(prefix: str, type: str | None, path: str = "/v1/data", /, **more: str | int | None) -> Request:
+    return Request("GET", path, {"prefix": prefix, "type": type, **more}, claims=listing(prefix, type))
 
 
 class Client(_Database[Blocking]):

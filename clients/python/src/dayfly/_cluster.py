@@ -4,7 +4,7 @@ import json
 import math
 import re
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NamedTuple, TypedDict
@@ -21,7 +21,7 @@ from ._keys import KEY, KeySource
 from ._names import query_form
 from ._outage import OutageDetector
 from ._permits import Lane
-from ._values import Fresh, check_fresh
+from ._values import Fresh, check_fresh, to_json
 
 EVENTS = "text/event-stream"
 Token = str | Callable[[], str | Awaitable[str]] | None
@@ -96,6 +96,11 @@ class Request:
         """Whether this reads keys or a view once, without waiting for a value."""
         is_data = self.path.startswith(("/v1/data", "/v1/read", "/v1/keys", "/v1/views/"))
         return is_data and not (self.is_write or self.is_stream or "until" in self.query)
+
+
+def read_request(names: Iterable[tuple[str, str]], **details: Any) -> Request:
+    """Returns a read of several keys, each given by its type and name."""
+    return Request("POST", "/v1/read", body=to_json([{"type": type, "key": key} for type, key in names]), **details)
 
 
 @dataclass

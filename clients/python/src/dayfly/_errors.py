@@ -49,10 +49,10 @@ class OutcomeUnknown(DayflyError):
 
 
 @contextmanager
-def ignoring(code: str) -> Iterator[None]:
-    """Leaves the block, and goes on, if a call fails with this code."""
+def ignoring(*codes: str) -> Iterator[None]:
+    """Leaves the block, and goes on, if a call fails with one of these codes."""
     try:
         yield
     except DayflyError as error:
-        if error.code != code:
+        if error.code not in codes:
             raise

@@ -61,11 +61,11 @@ class Exchange:
             return INHERITED.append(connection)
         # The outcome of the request is known by now, and an error here must not replace it.
         with suppress(Exception):
-            if connection and connection.is_done:
-                self._origin.idle.append(connection)
-            elif connection:
-                self._closing.append(connection.close())
             if connection:
+                if connection.is_done:
+                    self._origin.idle.append(connection)
+                else:
+                    self._closing.append(connection.close())
                 self._closing += self._origin.trim(0 if is_broken or self.pool.is_closed else IDLE_CONNECTIONS_MAX)
         if permits:
             permits.release()

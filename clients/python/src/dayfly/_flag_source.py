@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Literal
 
 from ._client import Client
-from ._cluster import Request
+from ._cluster import Request, read_request
 from ._errors import DayflyError, Unavailable
 from ._lock import LOCK
 from ._values import Fresh, Item, Page, to_item, to_json
@@ -123,10 +123,9 @@ class FlagSource:
         return StoredFlag(text)
 
     def _read(self, name: str) -> str | None:
-        body = to_json([{"type": type, "key": self._prefix + name} for type in _FLAG_TYPES])
-        response = self._client._mode.run(self._requester.send(Request("POST", "/v1/read", body=body, is_urgent=True)))
-        values = {item["type"]: item["value"] for item in response.body["values"] if "value" in item}
-        return _to_text(values) if values else None
+        request = read_request([(type, self._prefix + name) for type in _FLAG_TYPES], is_urgent=True)
+        response = self._client._mode.run(self._requester.send(request))
+        return self._texts(to_item(item) for item in response.body["values"] if "value" in item).get(name)
 
     def _note_write(self) -> None:
         self._verified = set()

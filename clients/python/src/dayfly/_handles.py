@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Generic
 from urllib.parse import quote
 
 from ._claims import Claims, KeyName, reading, writing
-from ._cluster import Request, Success
+from ._cluster import Request, read_request
 from ._collections import Order, Standing, ValuePage, to_standing
 from ._effects import Emit, Plan, StreamPlan, T
 from ._errors import OutcomeUnknown
@@ -61,9 +61,7 @@ class Handle(Bound[M], Generic[M, V]):
     def read(self, *, fresh: Fresh | None = None) -> Plan[Reading[V]]:
         """Returns the value, whether the key exists, its expiry, and the context for `observed`."""
         # Use /v1/read: unlike a 404, its response has a context even if the key does not exist.
-        request = Request(
-            "POST", "/v1/read", body=to_json([{"type": self.type, "key": self.key}]), claims=self._read_claims()
-        )
+        request = read_request([(self.type, self.key)], claims=self._read_claims())
         reader = self._reader(fresh)
         response = yield from read_whole(reader, self._path, reader.send(request))
         [item] = response.body.get("values", [response.body])
@@ -78,7 +76,8 @@ class Handle(Bound[M], Generic[M, V]):
         Raises `NotReached` on timeout.
         """
         bound = _listed(bound) if isinstance(self, GSet) else bound
-        return (yield from self._read_value(False, self._requester.until(self._path, bound, timeout)))
+        attempt = self._requester.until(self._path, bound, timeout)
+        return self._value((yield from read_whole(self._reader(False), self._path, attempt)).body)
 
     @stream
     def watch(self) -> Watched[V]:
@@ -150,11 +149,10 @@ class Handle(Bound[M], Generic[M, V]):
             raise OutcomeUnknown(f"the write was applied, but reading the new value failed: {error}") from error
         return self._value(body)
 
-    def _get(self, fresh: Fresh | None) -> Plan[V]:
-        return (yield from self._read_value(fresh, self._reader(fresh).send(self._query())))
-
-    def _read_value(self, fresh: Fresh | None, attempt: Plan[Success], fields: str | None = None) -> Plan[V]:
-        return self._value((yield from read_whole(self._reader(fresh), self._path, attempt, fields)).body)
+    def _get(self, fresh: Fresh | None, fields: str | None = None) -> Plan[V]:
+        reader = self._reader(fresh)
+        attempt = reader.send(self._query(fields=fields))
+        return self._value((yield from read_whole(reader, self._path, attempt, fields)).body)
 
     def _value(self, body: Mapping[str, V]) -> V:
         value = body.get("value")
@@ -301,9 +299,7 @@ class Map(Collection[M, Fields]):
     @call
     def fields(self, names: Iterable[str], *, fresh: Fresh | None = None) -> Plan[Fields]:
         """Returns only the named fields."""
-        fields = to_json(_listed(names))
-        attempt = self._reader(fresh).send(self._query(fields=fields))
-        return (yield from self._read_value(fresh, attempt, fields))
+        return self._get(fresh, to_json(_listed(names)))
 
     @call
     def top(self, count: int, *, order: Order | None = None, fresh: Fresh | None = None) -> Plan[list[Item]]:

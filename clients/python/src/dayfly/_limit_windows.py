@@ -120,7 +120,8 @@ class Window(ABC):
             if (held := self._held()) and held.count - held.sending >= cost:
                 held.count -= cost
                 return
-        with ignoring("busy"):
+        # A replica rejects a deadline that has passed.
+        with ignoring("busy", "bad_value"):
             # If the key has been reset since the hit, a negative count would allow extra hits.
             if (yield from self._change(ends_at, decrement=cost)) < 0:
                 yield from self._change(ends_at, increment=cost)
@@ -181,7 +182,7 @@ class FixedWindow(Window):
 
     def _change(self, ends_at: int, **change: int) -> Plan[int]:
         # A deadline in the past keeps a refund out of the next window.
-        return self._post_unless_past(**change, expires_at=ends_at, ttl_if_none=True)
+        return (yield from self._post(**change, expires_at=ends_at, ttl_if_none=True))["value"] or 0
 
     def _shortened(self, ends_at: int) -> Plan[int]:
         """Applies this window to a counter that began with a longer one, and returns its end."""
@@ -189,14 +190,9 @@ class FixedWindow(Window):
         latest = now_ms() + self._window_ms
         if ends_at <= latest + _SKEW_MS:
             return ends_at
-        yield from self._post_unless_past(expire=True, expires_at=latest)
-        return latest
-
-    def _post_unless_past(self, **operation: object) -> Plan[int]:
-        # A replica rejects a deadline that has passed.
         with ignoring("bad_value"):
-            return (yield from self._post(**operation))["value"] or 0
-        return 0
+            yield from self._post(expire=True, expires_at=latest)
+        return latest
 
 
 class SlidingWindow(Window):

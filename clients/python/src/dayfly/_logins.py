@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Literal, NamedTuple, get_args
 
 from ._client import Client, check_integration
-from ._cluster import Request
+from ._cluster import Request, read_request
 from ._errors import Refused, Unavailable, ignoring
 from ._eviction import evicting_caches
 from ._groups import FRESH
@@ -147,7 +147,7 @@ class Logins:
         """Returns once the replica has the renewal, so a function may then be frozen."""
         renewal = [op.lwwregister(key).expire(expires_in=ttl), op.dwflag(key).expire(expires_in=ttl)]
         # With a copy of the session, later requests do not wait for this unconfirmed write.
-        requester = replace(self._requester, session=Session(self._requester.session._unwaived()))
+        requester = replace(self._requester, session=Session(self._requester.session._token(is_lenient=True)))
         # If the replica has no room for more unconfirmed writes, a later request renews the session.
         with ignoring("busy"):
             evicting_caches(self.client, partial(self._send, requester, None, renewal))
@@ -159,8 +159,8 @@ class Logins:
         """Returns the value of each type, and whether the values are known to be current."""
         if not self._fits(id):
             return [None] * len(types), True
-        body = to_json([{"type": type, "key": self._prefix + id} for type in types])
-        request = Request("POST", "/v1/read", body=body, is_urgent=True, outage="fail" if self._needs_fresh else None)
+        names = [(type, self._prefix + id) for type in types]
+        request = read_request(names, is_urgent=True, outage="fail" if self._needs_fresh else None)
         response = self.client._mode.run(self._requester.with_fresh(fresh).send(request))
         return [item.get("value") for item in response.body["values"]], response.headers.get(FRESH) == "true"
 

@@ -178,7 +178,7 @@ class Retries:
         elif self._fresh:
             request.headers[FRESH] = "true" if self._fresh is True else self._fresh
         # Another call may have removed lost writes from the session meanwhile.
-        after = self._session._unwaived() if self._is_lenient else self._session.export()
+        after = self._session._token(self._is_lenient)
         wait, limit = self._limits()
         if after and self._finding is not Finding.PRESENT and not request.hold:
             wait = min(wait, _SESSION_WAIT_SECONDS)

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterable
+from dataclasses import dataclass
 
 from ._lock import LOCK
 
@@ -15,6 +16,15 @@ _ID_BYTES = 16
 _WIDTHS = {251: 2, 252: 4, 253: 8}
 
 
+@dataclass
+class _LastWrite:
+    number: int
+    # The replica that acknowledged it; None for an imported token.
+    replica: str | None = None
+    # Whether lenient requests no longer wait for it.
+    is_waived: bool = False
+
+
 class Session:
     """Tracks the writes that a replica must have applied before it serves the client.
 
@@ -23,18 +33,13 @@ class Session:
 
     def __init__(self, token: str | None = None) -> None:
         # The least recently used writer comes first.
-        self._writers: dict[bytes, int] = {}
-        # The replica that acknowledged a writer's last write; absent for imported tokens.
-        self._replicas: dict[bytes, str] = {}
+        self._writers: dict[bytes, _LastWrite] = {}
         self._opaque: str | None = None
-        # The writes that lenient requests no longer wait for.
-        self._waived: dict[bytes, int] = {}
         self.join(token)
 
     def export(self) -> str:
         """Returns the session token, e.g. for a cookie. Empty before the first write."""
-        with LOCK:
-            return self._opaque or (encode(self._writers) if self._writers else "")
+        return self._token()
 
     def join(self, token: str | None) -> None:
         """Merges an exported session token into this session.
@@ -46,7 +51,7 @@ class Session:
     def reset(self) -> None:
         """Forgets all writes, so that any replica may serve the next request."""
         with LOCK:
-            self._writers, self._replicas, self._opaque = {}, {}, None
+            self._writers, self._opaque = {}, None
 
     def _join(self, token: str | None, replica: str | None) -> None:
         if not token:
@@ -57,29 +62,23 @@ class Session:
         with LOCK:
             self._opaque = token if writers is None else None
             for writer, number in (writers or {}).items():
-                before = self._writers.pop(writer, 0)
-                self._writers[writer] = max(number, before)
-                if number > before:
-                    self._replicas.pop(writer, None)
-                if number >= before and replica:
-                    self._replicas[writer] = replica
+                before = self._writers.pop(writer, None)
+                last = self._writers[writer] = before if before and before.number >= number else _LastWrite(number)
+                if last.number == number and replica:
+                    last.replica = replica
             for writer in list(self._writers)[:-WRITERS_MAX]:
                 del self._writers[writer]
-                self._replicas.pop(writer, None)
 
     def _waive(self, token: str) -> None:
         """Makes lenient requests proceed without these writes. The others still report their loss."""
         with LOCK:
-            if token == self._opaque:
-                self.reset()
-            waived = self._waived | (decode(token) or {})
-            self._waived = {writer: number for writer, number in waived.items() if writer in self._writers}
+            for writer in self._take_part(token):
+                self._writers[writer].is_waived = True
 
-    def _unwaived(self) -> str:
-        """Returns the session token for a lenient request."""
+    def _token(self, is_lenient: bool = False) -> str:
         with LOCK:
-            writers = {it: number for it, number in self._writers.items() if number > self._waived.get(it, 0)}
-            return self._opaque or (encode(writers) if writers else "")
+            numbers = {it: last.number for it, last in self._writers.items() if not (is_lenient and last.is_waived)}
+            return self._opaque or (encode(numbers) if numbers else "")
 
     def _origins(self, token: str) -> dict[str, str | None]:
         """Splits a token by writer, and maps each part to the replica that acknowledged it."""
@@ -87,20 +86,23 @@ class Session:
         if writers is None:
             return {token: None}
         with LOCK:
-            return {encode({writer: number}): self._replicas.get(writer) for writer, number in writers.items()}
+            return {encode({it: n}): self._writers.get(it, _LastWrite(n)).replica for it, n in writers.items()}
 
     def _discard(self, parts: Iterable[str]) -> bool:
         """Stops waiting for these parts of a token. Returns whether the session had any of them."""
         with LOCK:
             before = self.export()
             for part in parts:
-                if part == self._opaque:
-                    self.reset()
-                for writer, number in (decode(part) or {}).items():
-                    if self._writers.get(writer) == number:
-                        del self._writers[writer]
-                        self._replicas.pop(writer, None)
+                for writer in self._take_part(part):
+                    del self._writers[writer]
             return self.export() != before
+
+    def _take_part(self, part: str) -> list[bytes]:
+        """Returns the writers whose last write is in `part`. An opaque token is dropped instead."""
+        if part == self._opaque:
+            self.reset()
+        numbers = decode(part) or {}
+        return [writer for writer, last in self._writers.items() if numbers.get(writer) == last.number]
 
 
 def encode(writers: dict[bytes, int]) -> str:
