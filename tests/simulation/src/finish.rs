@@ -18,7 +18,6 @@ use super::oracle::resolve_overlay_delta;
 pub const CONVERGENCE_TIMEOUT_MS: u64 = 60_000;
 /// How long the converged cluster is observed to check that it sends no more frames.
 const SILENCE_MS: u64 = 60_000;
-const SILENCE_TRIES: usize = 3;
 /// How long a replica waits for the combiner, beyond its batching interval.
 const COMBINER_TIMEOUT_MS: u64 = 3_000;
 /// Upper bound on the delivery time of a frame that is not delayed by a fault.
@@ -215,25 +214,6 @@ impl SimCluster<'_> {
         Ok(())
     }
 
-    /// Observes the converged cluster, and returns how many frames it sends. The record of a
-    /// deletion expires at each replica's own clock, which can start a repair, so a period in which
-    /// the state changes is observed again.
-    fn count_frames_while_unchanged(&mut self) -> Result<usize> {
-        let mut sent = 0;
-        for _ in 0..SILENCE_TRIES {
-            let Some(&node) = self.living().first() else { break };
-            let before = self.root(node)?;
-            self.start_capture();
-            self.run_for(SILENCE_MS)?;
-            sent = self.count_foreground_frames();
-            if (sent == 0 && self.has_converged()?) || self.root(node)? == before {
-                break;
-            }
-            self.converge()?;
-        }
-        Ok(sent)
-    }
-
     /// Stops the faults, waits for convergence, and checks the final state.
     pub fn finish(&mut self) -> Result<RunStats> {
         self.end_faults()?;
@@ -243,7 +223,9 @@ impl SimCluster<'_> {
         let convergence_ms = self.converge()?;
         let convergence_frames = self.trace.frames - frames;
         self.await_combiner_timeouts()?;
-        let sent = self.count_frames_while_unchanged()?;
+        self.start_capture();
+        self.run_for(SILENCE_MS)?;
+        let sent = self.count_foreground_frames();
         // Replicas that send directly to neighbours (an overlay) exchange heartbeats forever, so
         // the network only has to be idle in runs that broadcast.
         let quiet = self.has_converged()? && (self.plan.overlay_ms.is_some() || self.is_network_idle());

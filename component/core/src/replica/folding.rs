@@ -202,7 +202,10 @@ fn sum_counters(node: &mut Node, writer: WriterId, turn: &mut Turn<'_>) -> bool 
     if steps.len() == STEPS_MAX {
         return false;
     }
-    let leftovers: Vec<Dot> = node.store.orphaned_metadata(until).take(STEPS_MAX * REMOVALS_MAX).collect();
+    let (retired, has_many) = (round(node, turn.now).retired(), node.store.has_many_deletion_records());
+    let records = node.store.deletion_records(|it| retired.contains(it.rank()) || (has_many && it.rank() < until));
+    let leftovers: Vec<Dot> =
+        node.store.orphaned_metadata(until).chain(records).take(STEPS_MAX * REMOVALS_MAX).collect();
     node.drop_entries(writer, &leftovers, turn);
     leftovers.len() < STEPS_MAX * REMOVALS_MAX
 }

@@ -173,6 +173,7 @@ impl Node {
         self.recent_roots = RecentRoots::default();
         self.members = Members::new(self.config.retention_ms, self.config.skew_ms);
         self.writer.id = None;
+        self.writer.former_ids.clear();
         self.inbox_check.invalidate();
         // The store is empty now, so force a bootstrap even if this replica originally created the
         // database (`bootstrap_ms` of 0).

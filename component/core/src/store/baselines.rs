@@ -6,7 +6,7 @@
 //! The writer takes no part in this, and may be dead.
 //!
 //! A deletion that races with an increment needs a baseline too, since the new total includes the
-//! deleted amount. Every replica remembers the amounts of recent deletions, and can write it.
+//! deleted amount. Any replica can write it (`store/deleted_totals.rs`).
 //!
 //! A baseline must not apply if the writer's total was removed after the read and restarted from
 //! zero. A writer that restarts therefore first writes a *restart marker*: a total of 0 that
@@ -17,10 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CellRef, EntryRef, Store};
 use crate::ids::dot::WriterId;
-use crate::structures::recent::Recent;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
-use crate::values::payload::deleted_totals::{self, DeletedTotal};
 use crate::values::payload::total;
 
 /// Maximum number of removed totals to track. At this limit the replica switches to a new writer
@@ -56,93 +54,7 @@ impl RemovedTotals {
     }
 }
 
-/// Memory budget for remembering deleted totals. At `TOTAL_BYTES` each, excluding key names, it
-/// holds about 25,000.
-const DELETED_BYTES: u64 = 4 << 20;
-const TOTAL_BYTES: usize = 160;
-
-/// The counter totals that were recently deleted, here or by a peer. If a concurrent increment
-/// brings a deleted amount back, the replica writes a baseline to subtract it. Writing the baseline
-/// at deletion time would keep deletions from freeing memory.
-#[derive(Debug)]
-pub(super) struct DeletedTotals {
-    totals: Recent<TotalKey, Baseline>,
-    /// Deleted totals whose writer may have a newer total in the same counter.
-    reappeared: Vec<DeletedTotal>,
-}
-
-/// A writer's total in a counter. The hash decides most comparisons, since the fields of a large
-/// map differ only late in their cells.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct TotalKey {
-    hash: u32,
-    writer: WriterId,
-    counter: Cell,
-}
-
-impl TotalKey {
-    fn new(counter: Cell, writer: WriterId) -> Self {
-        Self { hash: counter.hash(), writer, counter }
-    }
-}
-
-impl Default for DeletedTotals {
-    fn default() -> Self {
-        Self { totals: Recent::with_weight(DELETED_BYTES), reappeared: Vec::new() }
-    }
-}
-
-impl DeletedTotals {
-    /// Remembers `total`, unless a later one of the same writer was deleted too.
-    pub fn insert(&mut self, counter: Cell, total: Baseline) {
-        let (bytes, key) = (TOTAL_BYTES + counter.text_bytes(), TotalKey::new(counter, total.up_to.writer));
-        if self.totals.get(&key).is_none_or(|known| known.up_to < total.up_to) {
-            self.totals.insert(key, total, bytes as u64);
-        }
-    }
-
-    pub fn note_arrival(&mut self, counter: &Cell, writer: WriterId) {
-        if !self.totals.is_empty()
-            && let Some((key, total)) = self.totals.remove(&TotalKey::new(counter.clone(), writer))
-        {
-            self.reappeared.push((key.counter, total));
-        }
-    }
-}
-
 impl Store {
-    /// Remembers the totals in a newly stored record of a deletion.
-    pub(super) fn note_deletion_record(&mut self, payload: &[u8]) {
-        deleted_totals::parse(payload).into_iter().for_each(|(counter, total)| self.note_deleted(counter, total));
-    }
-
-    /// Remembers the amount of `entry`, if that is a baseline which a join or a collection is about
-    /// to remove. Its remover may lack a newer total of the writer, which still includes the amount.
-    pub(super) fn note_removed_baseline(&mut self, entry: EntryRef) {
-        let cell = self.cell_of(entry);
-        if cell.leaf == DataType::Baseline {
-            let total = Baseline::parse(self.payload(entry)).expect("payloads are checked on decoding");
-            self.note_deleted(Cell { leaf: total.leaf, ..cell.clone() }, total);
-        }
-    }
-
-    fn note_deleted(&mut self, counter: Cell, total: Baseline) {
-        if self.find(&counter).is_some() {
-            self.deleted_totals.reappeared.push((counter.clone(), total));
-        }
-        self.deleted_totals.insert(counter, total);
-    }
-
-    /// Returns the total of `writer` that was recently deleted from `counter`.
-    pub fn deleted_total(&self, counter: &Cell, writer: WriterId) -> Option<Baseline> {
-        self.deleted_totals.totals.get(&TotalKey::new(counter.clone(), writer)).copied()
-    }
-
-    /// Takes the deleted totals whose writers may have a newer total in the same counter.
-    pub fn take_reappeared_totals(&mut self) -> Vec<DeletedTotal> {
-        std::mem::take(&mut self.deleted_totals.reappeared)
-    }
-
     /// Returns whether `baseline` still needs to be written. That is the case if it applies to the
     /// writer's current total and no equally recent or newer baseline does.
     pub fn lacks_baseline(&self, counter: &Cell, baseline: Baseline) -> bool {

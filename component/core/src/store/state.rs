@@ -361,7 +361,7 @@ impl Store {
             let contribution = self.contribution(state, place, state.entries.get(place), writer, &payload);
             self.cells[cell].add_to_total(contribution.amount);
             self.cells[cell].add_to_outdated(i32::from(!contribution.is_only));
-            self.deleted_totals.note_arrival(&self.cells[cell].cell, self.writers.get(writer).id());
+            self.note_new_total(cell, Dot { writer: self.writers.get(writer).id(), seq: Seq(seq) });
             self.sums.note_total(&self.cells[cell].cell, self.writers.get(writer).id());
         } else if leaf == DataType::Fold {
             self.note_fold(cell, &payload);
@@ -369,8 +369,6 @@ impl Store {
             self.repeats.insert(&state.cell, &payload);
         } else if request::is_cell(&state.cell) {
             self.note_request(CellRef(cell), place, &payload);
-        } else if deleted_totals::is_cell(&state.cell) {
-            self.note_deletion_record(&payload);
         }
         self.note_for_retries(cell, (writer, seq), &payload, false);
         self.touch(cell, &payload);

@@ -134,12 +134,17 @@ impl FoldRound<'_> {
         split(&empty).map(|empty| Fold::CutoffProposal(CutoffProposal { at, until, seen, empty })).collect()
     }
 
+    /// Returns the ranks of the writers that are retired once the due proposals are executed.
+    pub fn retired(self) -> Intervals {
+        let mut ranks = self.store.fold_state().retired.clone();
+        self.proposed_for(self.timing.wait_ms).for_each(|(_, it)| ranks.extend(&it.empty));
+        ranks
+    }
+
     /// Builds the records that execute all folding proposals that have gone unopposed for long
     /// enough.
     pub fn results(self) -> Vec<Fold> {
-        let fold_state = self.store.fold_state();
-        let mut ranks = fold_state.retired.clone();
-        self.proposed_for(self.timing.wait_ms).for_each(|(_, it)| ranks.extend(&it.empty));
+        let (fold_state, ranks) = (self.store.fold_state(), self.retired());
         let is_retiring = |writer: WriterId| ranks.contains(writer.rank());
         let GcProgress { retired, mut seen, until: _ } = fold_state.progress;
         seen.add(self.store.seen_digest(is_retiring));

@@ -1,31 +1,51 @@
-//! Sends the amounts of deleted counter totals along with their deletion.
+//! Sends the amounts of deleted counter totals along with their deletion, in records that stay for
+//! as long as a concurrent increment can arrive.
 
 use super::Node;
+use super::writes::REMOVALS_MAX;
 use crate::ids::clock::Stamp;
-use crate::store::GRACE_MS;
+use crate::ids::dot::{Dot, WriterId};
 use crate::time::{Timestamp, Turn};
 use crate::values::cell::DataType;
 use crate::values::payload::deleted_totals::{self, DeletedTotal};
 use crate::values::payload::expiry::Expiry;
 
-/// Once the records take the store's limit divided by this, new ones are kept only briefly.
-const STORE_DIVISOR: u64 = 16;
+const HOUR_MS: u64 = 3_600_000;
+/// A writer with other live entries is never retired, so its records expire. This exceeds the week
+/// by which a write may be late.
+const RECORD_MS: u64 = 8 * 24 * HOUR_MS;
 
 impl Node {
     /// Writes the records of `totals`, which the latest write has deleted.
-    pub(super) fn record_deleted_totals(&mut self, totals: &[DeletedTotal], turn: &mut Turn<'_>) {
-        let Some(newest) = totals.iter().map(|(_, total)| total.up_to.writer.created_at()).max() else { return };
-        // A frozen writer may add to its total before it reads the deletion, for as long as it can
-        // use its id. Replicas that start until then need the amounts too.
-        let last_write = newest.plus_ms(self.fold_timing().writer_ms).max(turn.now);
-        for element in deleted_totals::elements(totals) {
-            let has_room = (self.store.deleted_total_bytes() as u64) < self.config.store_bytes / STORE_DIVISOR;
-            let until = if has_room { last_write } else { turn.now }.plus_ms(GRACE_MS);
-            // Each expiry changes the state digest, so let many records expire at once.
-            let at = Timestamp(until.0.next_multiple_of(GRACE_MS));
-            let payload =
-                Expiry { stamp: Stamp::at(turn.now), at, is_lifted: false }.payload(DataType::GSet, element.as_bytes());
+    pub(super) fn record_deleted_totals(&mut self, mut totals: Vec<DeletedTotal>, turn: &mut Turn<'_>) {
+        let writer_of = |(_, total): &DeletedTotal| total.up_to.writer;
+        let until = self.store.fold_state().progress.until;
+        let is_displaced = |writer: WriterId| self.store.has_many_deletion_records() && writer.rank() < until;
+        totals.retain(|it| !self.writer.former_ids.contains(&writer_of(it)) && !is_displaced(writer_of(it)));
+        totals.sort_by_key(writer_of);
+        // Each expiry changes the state digest, so let many records expire at once.
+        let at = Timestamp(turn.now.plus_ms(RECORD_MS).0.next_multiple_of(HOUR_MS));
+        let expiry = Expiry { stamp: Stamp::at(turn.now), at, is_lifted: false };
+        for element in totals.chunk_by(|a, b| writer_of(a) == writer_of(b)).flat_map(deleted_totals::elements) {
+            let payload = expiry.payload(DataType::GSet, element.as_bytes());
             self.correct(|write| Ok(write.put(&deleted_totals::cell(), &payload)?), turn);
         }
+    }
+
+    /// Once this replica has applied the deletion of its own total, it cannot add to that total. It
+    /// removes the records of such deletions when there are enough to fill a transaction.
+    pub fn release_deletion_records(&mut self, turn: &mut Turn<'_>) {
+        if !self.can_decide() || !self.store.take_has_new_deletion_records() {
+            return;
+        }
+        let own = self.writer.id.iter().chain(&self.writer.former_ids);
+        let records = own.flat_map(|writer| self.store.deletion_records_of(*writer));
+        if records.clone().nth(REMOVALS_MAX).is_none() {
+            return;
+        }
+        let applied = records.filter(|record| self.store.has_applied_deletion(*record));
+        let dots: Vec<Dot> = applied.map(|record| self.store.dot(record)).collect();
+        let writer = self.own_writer(turn);
+        self.drop_entries(writer, &dots, turn);
     }
 }

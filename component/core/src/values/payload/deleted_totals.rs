@@ -1,8 +1,8 @@
 //! Records of deleted counter totals. A deletion names only dots, so its replica also writes the
-//! amounts, with which any replica can correct a concurrent increment (`store/baselines.rs`).
+//! amounts, with which any replica can correct a concurrent increment (`store/deleted_totals.rs`).
 //!
 //! A record is stored as the deadline of an element in a set with a reserved name. The element is a
-//! JSON array of `StoredTotal`.
+//! JSON array of `StoredTotal`, all of one writer.
 
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +49,7 @@ pub fn is_cell(cell: &Cell) -> bool {
     (cell.leaf, cell.key_type, &*cell.name) == (DataType::Expiry, DataType::GSet, NAME)
 }
 
-/// Returns the set elements that together list `totals`.
+/// Returns the set elements that together list `totals`, which are of one writer.
 pub fn elements(totals: &[DeletedTotal]) -> impl Iterator<Item = String> {
     let encode = |total| serde_json::to_string(&StoredTotal::new(total)).expect("it has only strings and integers");
     let mut texts = totals.iter().map(encode).peekable();

@@ -2,25 +2,31 @@
 //! write.
 
 use dayfly_core::cell::DataType;
+use dayfly_core::payload::deleted_totals;
 use dayfly_simulation::cluster::SimCluster;
 use dayfly_simulation::node::SimNodeId;
 use dayfly_simulation::plan::SimPlan;
 use dayfly_simulation::types::KeyAction;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
-use super::{Pair, batch};
+use super::{Pair, RETENTION_MS, batch};
 use crate::{cluster, join, operate};
 
-/// Returns the frames of a write at `node`, which dies before the broker delivers anything.
-fn write_and_die(pair: &mut Pair, node: SimNodeId, data_type: &str, operation: Value) -> Vec<Vec<u8>> {
+/// Returns the frames of a write at `node`, which the broker does not deliver.
+fn frames_of(pair: &mut Pair, node: SimNodeId, data_type: &str, operation: Value) -> Vec<Vec<u8>> {
     let request = batch(data_type, &[operation], &[]);
     let frames = pair.cluster.with_core(node, |replica, turn| {
         let response = replica.invoke(&request, turn);
         assert_eq!(response.status, 200);
         [response.effects.frames, replica.send_burst(turn).frames].concat()
     });
-    pair.cluster.kill(node);
     frames.expect("a call").into_iter().map(|frame| frame.body).collect()
+}
+
+fn write_and_die(pair: &mut Pair, node: SimNodeId, data_type: &str, operation: Value) -> Vec<Vec<u8>> {
+    let frames = frames_of(pair, node, data_type, operation);
+    pair.cluster.kill(node);
+    frames
 }
 
 #[test]
@@ -115,4 +121,125 @@ fn write_at_a_third_replica_follows_the_subtraction() {
         let response = write(&mut cluster, third, action);
         assert_eq!(serde_json::from_slice::<Value>(&response.body).unwrap_or_default()["value"], expected);
     }
+}
+
+#[test]
+fn subtraction_waits_for_a_missing_write_of_the_same_writer() {
+    let mut pair = Pair::new();
+    let (writer, deleter) = (pair.active, pair.other);
+    pair.write(writer, "gcounter", &[json!({"increment": 10})]);
+    let missing = frames_of(&mut pair, writer, "gset", json!({"add": [1]}));
+    let increment = write_and_die(&mut pair, writer, "gcounter", json!({"increment": 1}));
+    pair.write(deleter, "gcounter", &[json!({"delete": true})]);
+    pair.cluster.receive(deleter, &increment).expect("a call");
+    pair.run(60_000);
+    pair.cluster.receive(deleter, &missing).expect("a call");
+    assert_eq!(pair.read(deleter, "gcounter"), 1);
+}
+
+/// Creates 1,000 counters, in the nested map `name`.
+fn create_counters(pair: &mut Pair, writer: SimNodeId, name: &str) {
+    for part in 0..5 {
+        let field = |it| (format!("{part} {it}"), json!({"type": "gcounter", "increment": 1}));
+        let fields: Map<_, _> = (0..200).map(field).collect();
+        pair.write(writer, "map", &[json!({"update": {name: {"type": "map", "update": fields}}})]);
+    }
+}
+
+fn churn(pair: &mut Pair, writer: SimNodeId, deleter: SimNodeId, name: &str) {
+    create_counters(pair, writer, name);
+    pair.write(deleter, "map", &[json!({"delete": true})]);
+}
+
+fn record_bytes(pair: &mut Pair, node: SimNodeId) -> usize {
+    pair.cluster.with_core(node, |replica, _| replica.store().deleted_total_bytes()).expect("a call")
+}
+
+#[test]
+fn increment_that_arrives_after_a_long_outage_does_not_restore_the_deleted_amount() {
+    // Folding passes the writer after two retentions, and retires it after three unless it has
+    // another value.
+    for (half_retentions, has_other_value) in (1..=8).flat_map(|it| [(it, false), (it, true)]) {
+        let mut pair = Pair::new();
+        let (deleter, writer) = (pair.active, pair.other);
+        pair.write(writer, "gcounter", &[json!({"increment": 10})]);
+        if has_other_value {
+            pair.write(writer, "gset", &[json!({"add": [1]})]);
+        }
+        pair.cluster.disconnect(writer);
+        pair.write(writer, "gcounter", &[json!({"increment": 1})]);
+        pair.write(deleter, "gcounter", &[json!({"delete": true})]);
+        pair.run(1_000);
+        let successor = join(&mut pair.cluster, "successor", false);
+        pair.run(2_000);
+        pair.cluster.kill(deleter);
+        pair.active = successor;
+        pair.run(half_retentions * RETENTION_MS / 2);
+        pair.cluster.reconnect(writer);
+        pair.run(60_000);
+        assert_eq!(pair.read_both("gcounter"), [1, 1], "{half_retentions} halves, other value: {has_other_value}");
+    }
+}
+
+#[test]
+fn amount_outlasts_many_later_deletions_whose_records_are_released() {
+    let mut pair = Pair::new();
+    let (deleter, busy, writer) = (pair.active, pair.other, join(&mut pair.cluster, "writer", false));
+    pair.run(2_000);
+    pair.write(writer, "gcounter", &[json!({"increment": 10})]);
+    let increment = write_and_die(&mut pair, writer, "gcounter", json!({"increment": 1}));
+    pair.write(deleter, "gcounter", &[json!({"delete": true})]);
+    for round in 0..100 {
+        churn(&mut pair, busy, deleter, &round.to_string());
+        assert!(record_bytes(&mut pair, deleter) < 256 << 10, "round {round}");
+    }
+    pair.cluster.receive(busy, &increment).expect("a call");
+    assert_eq!(pair.read(busy, "gcounter"), 1);
+}
+
+#[test]
+fn writer_keeps_the_record_of_a_deletion_that_it_has_raced_with() {
+    let mut pair = Pair::new();
+    let (deleter, writer) = (pair.active, pair.other);
+    pair.write(writer, "gcounter", &[json!({"increment": 10})]);
+    pair.cluster.query(writer, &batch("gcounter", &[json!({"increment": 1})], &[])).expect("a call");
+    pair.write(deleter, "gcounter", &[json!({"delete": true})]);
+    (0..4).for_each(|round| churn(&mut pair, writer, deleter, &round.to_string()));
+    let has_record = pair.cluster.with_core(deleter, |replica, _| {
+        let store = replica.store();
+        let records = store.find(&deleted_totals::cell()).into_iter().flat_map(|found| store.entries(found));
+        let mut totals = records.flat_map(|record| deleted_totals::parse(store.payload(record)));
+        totals.any(|(_, deleted)| deleted.total == 10)
+    });
+    assert!(has_record.expect("a call"), "the subtraction may not have reached every replica");
+    assert_eq!(pair.read_both("gcounter"), [1, 1]);
+}
+
+#[test]
+fn records_of_a_dead_writer_fill_the_store_until_it_is_folded() {
+    let mut pair = Pair::new();
+    let (deleter, writer) = (pair.active, pair.other);
+    pair.write(writer, "gset", &[json!({"add": ["keeps the writer from being retired"]})]);
+    (0..60).for_each(|round| create_counters(&mut pair, writer, &round.to_string()));
+    pair.cluster.kill(writer);
+    let limited_bytes =
+        |pair: &mut Pair| pair.cluster.with_core(deleter, |it, _| it.store().limited_bytes()).expect("a call");
+    let before = limited_bytes(&mut pair);
+    for round in 0..60 {
+        pair.write(deleter, "map", &[json!({"remove": [round.to_string()]})]);
+    }
+    assert!((100_000..before / 4).contains(&limited_bytes(&mut pair)), "{} of {before}", limited_bytes(&mut pair));
+    pair.run(3 * RETENTION_MS);
+    assert!(limited_bytes(&mut pair) < 10_000);
+}
+
+#[test]
+fn records_end_when_their_writer_is_retired() {
+    let mut pair = Pair::new();
+    let (deleter, writer) = (pair.active, pair.other);
+    churn(&mut pair, writer, deleter, "counters");
+    pair.cluster.kill(writer);
+    assert!(record_bytes(&mut pair, deleter) > 0);
+    pair.run(5 * RETENTION_MS);
+    assert_eq!(record_bytes(&mut pair, deleter), 0);
 }
