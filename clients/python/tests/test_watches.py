@@ -71,8 +71,8 @@ def test_shared_watches_need_no_request_per_change_and_see_an_earlier_value_retu
     async def main() -> None:
         async with AsyncClient(urls, http=lambda: httpx.AsyncClient(event_hooks={"request": [note]}), **TIMEOUTS) as it:
             watches, register = (
-                [it.lwwregister(f"streamed/{n}").watch() for n in range(10)],
-                it.lwwregister("streamed/3"),
+                [it.lwwregister(f"streamed/{work_seconds}/{n}").watch() for n in range(10)],
+                it.lwwregister(f"streamed/{work_seconds}/3"),
             )
             await asyncio.gather(*(anext(watch) for watch in watches))
             for value in [*range(1, 51), None, 1]:

@@ -55,6 +55,11 @@ impl DotModel {
         }
     }
 
+    /// Allows the entry of `dot` to be removed without a write.
+    pub fn let_expire(&mut self, dot: Dot) {
+        self.dropped.entry(dot).or_default().push((dot.writer, dot.seq.0..dot.seq.0 + 1));
+    }
+
     /// Returns whether this writer has created any dot.
     pub fn knows_writer(&self, writer: WriterId) -> bool {
         self.facts.range(Dot { writer, seq: Seq(0) }..).next().is_some_and(|(dot, _)| dot.writer == writer)

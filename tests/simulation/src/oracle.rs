@@ -14,6 +14,7 @@ use dayfly_core::dot::{Dot, Seq, WriterId};
 use dayfly_core::effect::{Effects, FrameId, PublishOutcome, Receipt, Route};
 use dayfly_core::frame::{Frame, FrameBody, HEADER_MAX_BYTES, OverlayDelta, RepairQuery, RepairRequest};
 use dayfly_core::http::Response;
+use dayfly_core::payload::deleted_totals;
 use dayfly_core::store::Store;
 use dayfly_core::time::Timestamp;
 
@@ -75,6 +76,12 @@ struct NodeModel {
 }
 
 impl NodeModel {
+    /// Removes the records of deletions that `store` has let expire.
+    fn follow_expiry(&mut self, store: &Store) {
+        let records = self.view.of_cell(&deleted_totals::cell()).map(|(dot, _)| dot).collect();
+        self.view.follow_removals(records, store);
+    }
+
     /// Applies those of the postponed writes that `store` has applied.
     fn follow_postponed(&mut self, store: &Store) {
         self.view.follow_view(&self.postponed, store);
@@ -480,6 +487,7 @@ impl SimOracle {
         }
         self.nodes[call.node].follow_postponed(call.store);
         self.record_baselines(call)?;
+        self.nodes[call.node].follow_expiry(call.store);
         for frame in &effects.frames {
             self.emitted(call, frame).with_context(|| format!("frame {:?} to {:?}", frame.id, frame.route))?;
         }

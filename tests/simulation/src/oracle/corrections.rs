@@ -74,6 +74,7 @@ impl SimOracle {
                 (content, vec![(Cell { leaf, ..cell.clone() }, Baseline { leaf, up_to, total })])
             }
             Some(EntryContent::DeletedTotals(totals)) if !totals.is_empty() => {
+                self.model.let_expire(dot);
                 (EntryContent::DeletedTotals(totals.clone()), totals)
             }
             _ => bail!("the replica wrote {content:?} into {cell:?} without a request"),
