@@ -60,6 +60,9 @@ impl Replica {
             FrameBody::Combined(combined) => self.handle_combined(from, combined, writes, turn),
             FrameBody::Link(link) => self.handle_link(from, link, turn),
             FrameBody::RepairRequest(request) => self.anti_entropy.handle_request(&mut self.node, from, &request, turn),
+            // A response can overtake the confirm that ends a long outage. It may fold away a stale
+            // write's value, but lacks the one that the write replaced. The request is repeated.
+            FrameBody::RepairResponse(_) | FrameBody::FastRepair(_) if self.node.has_stale_writes(turn.now) => {}
             FrameBody::RepairResponse(reply) => {
                 self.anti_entropy.handle_response(&mut self.node, from, &reply, writes, turn)
             }
