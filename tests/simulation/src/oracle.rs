@@ -76,7 +76,7 @@ struct NodeModel {
 }
 
 impl NodeModel {
-    /// Removes the records of deletions that `store` has let expire.
+    /// Removes the records of deletions that `store` has removed without a write.
     fn follow_expiry(&mut self, store: &Store) {
         let records = self.view.of_cell(&deleted_totals::cell()).map(|(dot, _)| dot).collect();
         self.view.follow_removals(records, store);

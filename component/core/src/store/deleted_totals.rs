@@ -4,7 +4,7 @@
 //! deleted amounts are known from the deletions' records (`values/payload/deleted_totals.rs`).
 //! Writing a baseline for each of them instead would keep deletions from freeing memory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{EntryRef, Store};
 use crate::ids::dot::{Dot, WriterId};
@@ -12,6 +12,7 @@ use crate::structures::recent::Recent;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::deleted_totals::{self, DeletedTotal};
+use crate::values::payload::total;
 
 /// The records may take this much without counting against the store's limit.
 const ALLOWANCE_BYTES: usize = 4 << 20;
@@ -24,8 +25,10 @@ const CACHED_BYTES: usize = 160;
 pub(super) struct DeletedTotals {
     /// The table slots of the records, by the writers of their totals.
     by_writer: BTreeSet<(WriterId, u32)>,
-    /// The same by `hash_of`, for the totals whose writer has no newer one in that counter yet.
-    by_total: BTreeSet<(u32, u32)>,
+    /// The same by `hash_of`, each with whether a newer total has already been checked against it.
+    by_total: BTreeMap<(u32, u32), bool>,
+    /// The records with a total that its writer may have restarted from zero.
+    maybe_restarted: BTreeSet<u32>,
     has_new_records: bool,
     /// The amounts of removed baselines, and of the totals that this replica has removed.
     cached: Recent<TotalKey, Baseline>,
@@ -56,7 +59,8 @@ impl Default for DeletedTotals {
     fn default() -> Self {
         Self {
             by_writer: BTreeSet::new(),
-            by_total: BTreeSet::new(),
+            by_total: BTreeMap::new(),
+            maybe_restarted: BTreeSet::new(),
             has_new_records: false,
             cached: Recent::with_weight(CACHE_BYTES),
             reappeared: Vec::new(),
@@ -84,13 +88,17 @@ impl Store {
         self.deleted_totals.has_new_records = true;
         for (counter, total) in self.totals_of_record(slot) {
             self.deleted_totals.by_writer.insert((total.up_to.writer, slot));
-            self.deleted_totals.by_total.insert((hash_of(&counter, total.up_to.writer), slot));
-            self.check_if_present(counter, total);
+            self.deleted_totals.by_total.insert((hash_of(&counter, total.up_to.writer), slot), false);
+            if self.find(&counter).is_some() {
+                self.deleted_totals.reappeared.push((counter, total));
+                self.deleted_totals.maybe_restarted.insert(slot);
+            }
         }
     }
 
     /// Removes a record from the indexes, just before its entry is removed.
     pub(super) fn forget_deletion_record(&mut self, slot: u32) {
+        self.deleted_totals.maybe_restarted.remove(&slot);
         for (counter, Baseline { up_to, .. }) in self.totals_of_record(slot) {
             self.deleted_totals.by_writer.remove(&(up_to.writer, slot));
             self.deleted_totals.by_total.remove(&(hash_of(&counter, up_to.writer), slot));
@@ -104,19 +112,15 @@ impl Store {
         if cell.leaf == DataType::Baseline {
             let total = Baseline::parse(self.payload(entry)).expect("payloads are checked on decoding");
             let counter = Cell { leaf: total.leaf, ..cell.clone() };
-            self.check_if_present(counter.clone(), total);
+            if self.find(&counter).is_some() {
+                self.deleted_totals.reappeared.push((counter.clone(), total));
+            }
             self.deleted_totals.cache(counter, total);
         }
     }
 
-    fn check_if_present(&mut self, counter: Cell, total: Baseline) {
-        if self.find(&counter).is_some() {
-            self.deleted_totals.reappeared.push((counter, total));
-        }
-    }
-
     /// Looks for deleted amounts that the new total with this dot may include.
-    pub(super) fn note_new_total(&mut self, cell: u32, dot: Dot) {
+    pub(super) fn note_new_total(&mut self, cell: u32, dot: Dot, payload: &[u8]) {
         let (counter, index) = (&self.cells[cell].cell, &mut self.deleted_totals);
         if !index.cached.is_empty()
             && let Some((key, total)) = index.cached.remove(&TotalKey::new(counter.clone(), dot.writer))
@@ -127,8 +131,12 @@ impl Store {
             return;
         }
         let hash = hash_of(counter, dot.writer);
-        let slots: Vec<u32> = index.by_total.range((hash, 0)..=(hash, u32::MAX)).map(|(_, slot)| *slot).collect();
-        for slot in slots {
+        let records = index.by_total.range((hash, 0)..=(hash, u32::MAX));
+        if total::is_marker(payload) {
+            index.maybe_restarted.extend(records.clone().map(|((_, slot), _)| slot));
+        }
+        let unchecked: Vec<u32> = records.filter(|(_, is_checked)| !**is_checked).map(|((_, slot), _)| *slot).collect();
+        for slot in unchecked {
             let mut totals = self.totals_of_record(slot);
             totals.retain(|(counter, total)| hash_of(counter, total.up_to.writer) == hash);
             let is_superseded = |(counter, Baseline { up_to, .. }): &DeletedTotal| {
@@ -136,10 +144,33 @@ impl Store {
             };
             // The writer's later increments need not parse the record again.
             if totals.iter().all(is_superseded) {
-                self.deleted_totals.by_total.remove(&(hash, slot));
+                self.deleted_totals.by_total.insert((hash, slot), true);
             }
             self.deleted_totals.reappeared.extend(totals);
         }
+    }
+
+    /// Removes the records whose writer has restarted a total from zero, and returns whether there
+    /// were any. The restart marker can expire before a newer total does, and such a record would
+    /// then apply to that total. Every replica that has the marker does the same.
+    pub fn remove_restarted_deletion_records(&mut self) -> bool {
+        let mut slots = std::mem::take(&mut self.deleted_totals.maybe_restarted);
+        slots.retain(|slot| {
+            let totals = self.totals_of_record(*slot);
+            totals.iter().any(|(counter, total)| self.has_restarted_since(counter, total.up_to))
+                && totals.iter().all(|(counter, total)| self.is_gone(total) && !self.lacks_baseline(counter, *total))
+        });
+        let dots: BTreeSet<Dot> = slots.into_iter().map(|slot| self.dot(EntryRef(slot))).collect();
+        !dots.is_empty() && self.remove_locally(dots.into_iter().collect()).changed()
+    }
+
+    fn has_restarted_since(&self, counter: &Cell, deleted: Dot) -> bool {
+        let totals = self.find(counter).into_iter().flat_map(|found| self.entries_of_writer(found, deleted.writer));
+        totals.take_while(|entry| self.dot(*entry) > deleted).any(|entry| total::is_marker(self.payload(entry)))
+    }
+
+    fn is_gone(&self, total: &Baseline) -> bool {
+        self.has_seen(total.up_to) && !self.is_live(total.up_to)
     }
 
     /// Returns the total of `writer` that this replica has recently removed from `counter`.
@@ -180,8 +211,8 @@ impl Store {
 
     /// Returns whether the totals in a record are gone, and no newer total includes them.
     pub fn has_applied_deletion(&self, record: EntryRef) -> bool {
-        self.totals_of_record(record.0).iter().all(|(counter, total)| {
-            self.has_seen(total.up_to) && !self.is_live(total.up_to) && !self.applies(counter, *total)
-        })
+        self.totals_of_record(record.0)
+            .iter()
+            .all(|(counter, total)| self.is_gone(total) && !self.applies(counter, *total))
     }
 }

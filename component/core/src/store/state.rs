@@ -361,7 +361,7 @@ impl Store {
             let contribution = self.contribution(state, place, state.entries.get(place), writer, &payload);
             self.cells[cell].add_to_total(contribution.amount);
             self.cells[cell].add_to_outdated(i32::from(!contribution.is_only));
-            self.note_new_total(cell, Dot { writer: self.writers.get(writer).id(), seq: Seq(seq) });
+            self.note_new_total(cell, Dot { writer: self.writers.get(writer).id(), seq: Seq(seq) }, &payload);
             self.sums.note_total(&self.cells[cell].cell, self.writers.get(writer).id());
         } else if leaf == DataType::Fold {
             self.note_fold(cell, &payload);

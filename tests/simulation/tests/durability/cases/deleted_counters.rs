@@ -137,6 +137,24 @@ fn subtraction_waits_for_a_missing_write_of_the_same_writer() {
     assert_eq!(pair.read(deleter, "gcounter"), 1);
 }
 
+#[test]
+fn old_deletion_is_not_subtracted_after_the_restart_marker_has_expired() {
+    let mut pair = Pair::new();
+    let (deleter, writer) = (pair.active, pair.other);
+    pair.write(writer, "gcounter", &[json!({"increment": 1})]);
+    pair.write(deleter, "gcounter", &[json!({"delete": true})]);
+    pair.write(writer, "gcounter", &[json!({"increment": 10})]);
+    pair.cluster.disconnect(writer);
+    pair.write(writer, "gcounter", &[json!({"increment": 100})]);
+    pair.write(deleter, "gcounter", &[json!({"expire": true, "expires_in": 1})]);
+    pair.run(50_000);
+    pair.cluster.reconnect(writer);
+    pair.run(30_000);
+    let (before, successor) = (pair.read(deleter, "gcounter"), join(&mut pair.cluster, "successor", false));
+    pair.run(2_000);
+    assert_eq!([before, pair.read(successor, "gcounter")], [110, 110]);
+}
+
 /// Creates 1,000 counters, in the nested map `name`.
 fn create_counters(pair: &mut Pair, writer: SimNodeId, name: &str) {
     for part in 0..5 {
