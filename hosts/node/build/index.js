@@ -75,7 +75,10 @@ function consoleModule() {
   const files = {};
   for (const [served, directory] of Object.entries({ "/page": PAGE, "/client": `${CLIENT}/src` })) {
     for (const path of filesIn(directory).filter((path) => /\.(html|css|js|svg)$/.test(path))) {
-      files[path.replace(directory, served)] = readFileSync(path, "utf8");
+      const text = readFileSync(path, "utf8");
+      // Comments would take 50 kB of the 3 MB that Cloudflare's free plan allows a Worker.
+      const compact = path.endsWith(".js") ? transformSync(text, { minifyWhitespace: true }).code : text;
+      files[path.replace(directory, served)] = compact;
     }
   }
   const policy = readFileSync(`${PAGE}/policy.txt`, "utf8").trim();

@@ -5,6 +5,7 @@ import { writeFileSync } from "node:fs";
 import { get } from "node:http";
 import { createConnection } from "node:net";
 import { test } from "node:test";
+import { transformSync } from "esbuild";
 import express from "express";
 import { Dayfly as Client } from "../../../clients/js/src/index.js";
 import { eventually, makeToken, serve, TOKEN_KEYS, up } from "../../../clients/js/test/servers.js";
@@ -69,7 +70,9 @@ test("the web console has the binary's files and headers, and needs no token", a
     return [response.status, headers.map((name) => response.headers.get(name)), await response.text()];
   };
   for (const path of ["/", "/page/main.js", "/page/page.css", "/page/icon.svg", "/client/api/database.js"]) {
-    assert.deepEqual(await load(`${url}/db${path}`), await load(native.url + path));
+    const [status, headers, text] = await load(native.url + path);
+    const compact = path.endsWith(".js") ? transformSync(text, { minifyWhitespace: true }).code : text;
+    assert.deepEqual(await load(`${url}/db${path}`), [status, headers, compact]);
   }
   assert.equal((await fetch(`${url}/db?a`)).url, `${url}/db/`);
   for (const path of ["/page/", "/page/policy.txt", "/client/..%2Fpackage.json", "/v1/status"]) {
