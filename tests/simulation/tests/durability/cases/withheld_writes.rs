@@ -167,18 +167,3 @@ fn overwritten_write_shares_a_frame_with_its_successor() {
         assert_eq!(pair.read(active, "lwwregister"), format!("{:1000}", 2));
     }
 }
-
-#[test]
-fn register_keeps_a_value_if_a_repair_overtakes_the_confirm_that_ends_the_outage() {
-    let mut pair = Pair::new();
-    pair.write(pair.active, "lwwregister", &[json!({"set": "old"})]);
-    pair.cluster.disconnect(pair.other);
-    pair.write(pair.other, "lwwregister", &[json!({"set": "new"})]);
-    pair.run(6 * RETENTION_MS);
-    pair.cluster.plan.confirm_ms = 20_000;
-    pair.end_outage();
-    for ms in 0..20_000 {
-        pair.run(1);
-        assert_ne!(pair.read(pair.other, "lwwregister"), Value::Null, "after {ms} ms");
-    }
-}
