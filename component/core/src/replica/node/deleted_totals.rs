@@ -32,8 +32,8 @@ impl Node {
         }
     }
 
-    /// Once this replica has applied the deletion of its own total, it cannot add to that total. It
-    /// removes the records of such deletions when there are enough to fill a transaction.
+    /// A writer cannot add to a total after it has applied that total's deletion. This removes the
+    /// records of such deletions for the local writers, once there are enough for a transaction.
     pub fn release_deletion_records(&mut self, turn: &mut Turn<'_>) {
         if !self.can_decide() || !self.store.take_has_new_deletion_records() {
             return;
