@@ -203,7 +203,9 @@ fn sum_counters(node: &mut Node, writer: WriterId, turn: &mut Turn<'_>) -> bool 
         return false;
     }
     let (retired, has_many) = (round(node, turn.now).retired(), node.store.has_many_deletion_records());
-    let records = node.store.deletion_records(|it| retired.contains(it.rank()) || (has_many && it.rank() < until));
+    let is_obsolete = |it: WriterId| retired.contains(it.rank()) || (has_many && it.rank() < until);
+    let records = node.store.deletion_records(WriterId(0)..=WriterId(u128::MAX));
+    let records = records.filter(|(writer, _)| is_obsolete(*writer)).map(|(_, record)| node.store.dot(record));
     let leftovers: Vec<Dot> =
         node.store.orphaned_metadata(until).chain(records).take(STEPS_MAX * REMOVALS_MAX).collect();
     node.drop_entries(writer, &leftovers, turn);

@@ -5,6 +5,7 @@
 //! Writing a baseline for each of them instead would keep deletions from freeing memory.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use super::{EntryRef, Store};
 use crate::ids::dot::{Dot, WriterId};
@@ -121,13 +122,14 @@ impl Store {
 
     /// Looks for deleted amounts that the new total with this dot may include.
     pub(super) fn note_new_total(&mut self, cell: u32, dot: Dot, payload: &[u8]) {
+        let has_records = self.has_deletion_records(dot.writer);
         let (counter, index) = (&self.cells[cell].cell, &mut self.deleted_totals);
         if !index.cached.is_empty()
             && let Some((key, total)) = index.cached.remove(&TotalKey::new(counter.clone(), dot.writer))
         {
             index.reappeared.push((key.counter, total));
         }
-        if index.by_total.is_empty() {
+        if !has_records {
             return;
         }
         let hash = hash_of(counter, dot.writer);
@@ -198,15 +200,19 @@ impl Store {
         std::mem::take(&mut self.deleted_totals.has_new_records)
     }
 
-    /// Returns the dots of the records with totals of the selected writers.
-    pub fn deletion_records(&self, is_selected: impl Fn(WriterId) -> bool) -> impl Iterator<Item = Dot> {
-        let selected = self.deleted_totals.by_writer.iter().filter(move |(writer, _)| is_selected(*writer));
-        selected.map(|(_, slot)| self.dot(EntryRef(*slot)))
+    /// Iterates over the records with totals of `writers`, each with its totals' writer.
+    pub fn deletion_records(
+        &self,
+        writers: RangeInclusive<WriterId>,
+    ) -> impl Iterator<Item = (WriterId, EntryRef)> + Clone {
+        let records = self.deleted_totals.by_writer.range((*writers.start(), 0)..=(*writers.end(), u32::MAX));
+        records.map(|(writer, slot)| (*writer, EntryRef(*slot)))
     }
 
-    /// Iterates over the records with totals of `writer`.
-    pub fn deletion_records_of(&self, writer: WriterId) -> impl Iterator<Item = EntryRef> + Clone {
-        self.deleted_totals.by_writer.range((writer, 0)..=(writer, u32::MAX)).map(|(_, slot)| EntryRef(*slot))
+    /// Returns whether a new total of `writer` may include a recorded amount. The counters' fast
+    /// paths do not check that, so such a total needs the general join.
+    pub(super) fn has_deletion_records(&self, writer: WriterId) -> bool {
+        self.deletion_records(writer..=writer).next().is_some()
     }
 
     /// Returns whether the totals in a record are gone, and no newer total includes them.

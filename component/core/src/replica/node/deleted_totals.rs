@@ -4,16 +4,11 @@
 use super::Node;
 use super::writes::REMOVALS_MAX;
 use crate::ids::clock::Stamp;
-use crate::ids::dot::{Dot, WriterId};
+use crate::ids::dot::{Dot, ERA_MS, LATE_WRITE_MS, WriterId};
 use crate::time::{Timestamp, Turn};
 use crate::values::cell::DataType;
 use crate::values::payload::deleted_totals::{self, DeletedTotal};
 use crate::values::payload::expiry::Expiry;
-
-const HOUR_MS: u64 = 3_600_000;
-/// A writer with other live entries is never retired, so its records expire. This exceeds the week
-/// by which a write may be late.
-const RECORD_MS: u64 = 8 * 24 * HOUR_MS;
 
 impl Node {
     /// Writes the records of `totals`, which the latest write has deleted.
@@ -23,8 +18,9 @@ impl Node {
         let is_displaced = |writer: WriterId| self.store.has_many_deletion_records() && writer.rank() < until;
         totals.retain(|it| !self.writer.former_ids.contains(&writer_of(it)) && !is_displaced(writer_of(it)));
         totals.sort_by_key(writer_of);
-        // Each expiry changes the state digest, so let many records expire at once.
-        let at = Timestamp(turn.now.plus_ms(RECORD_MS).0.next_multiple_of(HOUR_MS));
+        // A writer with other live entries is never retired, so its records must expire. Each
+        // expiry changes the state digest, so let many records expire at once.
+        let at = Timestamp(turn.now.plus_ms(LATE_WRITE_MS).0.next_multiple_of(ERA_MS));
         let expiry = Expiry { stamp: Stamp::at(turn.now), at, is_lifted: false };
         for element in totals.chunk_by(|a, b| writer_of(a) == writer_of(b)).flat_map(deleted_totals::elements) {
             let payload = expiry.payload(DataType::GSet, element.as_bytes());
@@ -39,12 +35,12 @@ impl Node {
             return;
         }
         let own = self.writer.id.iter().chain(&self.writer.former_ids);
-        let records = own.flat_map(|writer| self.store.deletion_records_of(*writer));
+        let records = own.flat_map(|writer| self.store.deletion_records(*writer..=*writer));
         if records.clone().nth(REMOVALS_MAX).is_none() {
             return;
         }
-        let applied = records.filter(|record| self.store.has_applied_deletion(*record));
-        let dots: Vec<Dot> = applied.map(|record| self.store.dot(record)).collect();
+        let applied = records.filter(|(_, record)| self.store.has_applied_deletion(*record));
+        let dots: Vec<Dot> = applied.map(|(_, record)| self.store.dot(record)).collect();
         let writer = self.own_writer(turn);
         self.drop_entries(writer, &dots, turn);
     }

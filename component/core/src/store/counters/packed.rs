@@ -31,15 +31,14 @@ impl Store {
             for counts in group.by_cell() {
                 let (writers, others) = rest.split_at(counts.len());
                 rest = others;
+                let has_records = |writer: &u32| self.has_deletion_records(self.writers.get(*writer).id());
+                let can_advance = self.deleted_total_bytes() == 0 || !writers.iter().any(has_records);
                 let mut next = 0;
                 while next < counts.len() {
-                    next += self.advance_counts(
-                        &counts[next..],
-                        &writers[next..],
-                        group.covers_span,
-                        &mut cells,
-                        &mut joined,
-                    );
+                    if can_advance {
+                        let (counts, writers) = (&counts[next..], &writers[next..]);
+                        next += self.advance_counts(counts, writers, group.covers_span, &mut cells, &mut joined);
+                    }
                     if let Some(count) = counts.get(next) {
                         self.join_count(writers[next], *count, group.covers_span, &mut cells, &mut joined);
                         next += 1;
@@ -86,10 +85,10 @@ impl Store {
         let ends = [(first, first), (last, last)];
         let spans = if is_whole || count.reach < 2 { &[(first, last)][..] } else { &ends };
         let new = CounterUpdate { cell: count.cell.into(), leaf, seq: last, payload: &payload, spans };
-        if !self.put_next(writer, &new, cells, joined) {
+        let id = self.writers.get(writer).id();
+        if self.has_deletion_records(id) || !self.put_next(writer, &new, cells, joined) {
             let entries = [ChunkEntry { seq: last, cell: new.cell, payload: payload.clone() }].into();
-            let part =
-                ChunkPart { writer: self.writers.get(writer).id(), context: spans.iter().copied().collect(), entries };
+            let part = ChunkPart { writer: id, context: spans.iter().copied().collect(), entries };
             let before = self.writers.get(writer).digest();
             self.join_part(writer, &part, cells, joined);
             self.refresh_from(before, writer);

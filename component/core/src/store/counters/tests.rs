@@ -8,9 +8,13 @@ use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::DotSet;
 use crate::store::known_cells::KnownCells;
 use crate::store::{DotRange, JoinStats, Store, Write};
+use crate::time::Timestamp;
 use crate::types;
 use crate::types::operation::Operation;
 use crate::values::cell::{Cell, DataType};
+use crate::values::payload::baseline::Baseline;
+use crate::values::payload::deleted_totals;
+use crate::values::payload::expiry::Expiry;
 use crate::wire::chunk::Chunk;
 use crate::wire::packed::PackedCounters;
 
@@ -151,5 +155,42 @@ proptest! {
             let total = |store: &Store| store.find(&Cell::of_key(name, data_type)).map(|cell| store.total(cell));
             prop_assert_eq!(total(&fast), total(&plain));
         }
+    }
+}
+
+#[test]
+fn record_that_overtakes_its_deletion_applies_to_the_next_total() {
+    for is_packed in [false, true] {
+        // A packed delta needs at least two writers.
+        let replica = |nth: u128| CounterReplica { writer: WriterId(nth << 90), store: Store::new(), deltas: vec![] };
+        let mut replicas = [1, 2].map(replica);
+        let mut increments = |amount| {
+            let mut combined = Store::new();
+            for replica in &mut replicas {
+                replica.apply(COUNTERS[0], &Operation::Increment(amount));
+                combined.join(&replica.last(1));
+            }
+            combined.chunk(DotRange::ALL, None)
+        };
+        let mut store = Store::new();
+        store.join(&increments(10));
+
+        let (counter, writer) = (Cell::of_key("a", DataType::GCounter), WriterId(1 << 90));
+        let deleted = Baseline { leaf: counter.leaf, up_to: Dot { writer, seq: Seq(1) }, total: 10 };
+        let totals = [(counter, deleted)];
+        let element = deleted_totals::elements(&totals).next().expect("one record");
+        let expiry = Expiry { stamp: Stamp(1), at: Timestamp(u64::from(u32::MAX)), is_lifted: false };
+        let mut write = Write::begin(&mut store, WriterId(2), usize::MAX);
+        write.put(&deleted_totals::cell(), &expiry.payload(DataType::GSet, element.as_bytes())).expect("there is room");
+        write.commit();
+        store.take_reappeared_totals();
+
+        let mut delta = increments(1);
+        if is_packed {
+            let packed = PackedCounters::take(&mut delta, |writer| Some(store.head_bits(writer)));
+            assert_eq!(store.join_packed(&packed).map(|joined| joined.added), Some(2));
+        }
+        store.join(&delta);
+        assert_eq!(store.take_reappeared_totals(), totals, "packed: {is_packed}");
     }
 }
