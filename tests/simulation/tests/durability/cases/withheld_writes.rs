@@ -167,3 +167,32 @@ fn overwritten_write_shares_a_frame_with_its_successor() {
         assert_eq!(pair.read(active, "lwwregister"), format!("{:1000}", 2));
     }
 }
+
+#[test]
+fn register_keeps_a_value_if_a_repair_overtakes_the_confirm_that_ends_the_outage() {
+    let mut pair = Pair::new();
+    // A replica that is still bootstrapping keeps sending repair requests during its outage.
+    pair.deliver_if(|_, _, body| !matches!(body, FrameBody::RepairResponse(_) | FrameBody::FastRepair(_)));
+    pair.other = join(&mut pair.cluster, "starting", false);
+    pair.run(100);
+    pair.write(pair.active, "lwwregister", &[json!({"set": "old"})]);
+    // Writers of the same second are retired together, and the old value keeps its writer.
+    pair.run(3_000);
+    pair.cluster.disconnect(pair.other);
+    pair.write(pair.other, "lwwregister", &[json!({"set": "new"})]);
+    pair.cluster.filter = None;
+    // An idle cluster would not get as far as retiring the new value's writer.
+    for _ in 0..6 {
+        pair.run(RETENTION_MS);
+        pair.cluster.wake(pair.active, AWAKE_MS).expect("a wake");
+        pair.cluster.wake(pair.other, AWAKE_MS).expect("a wake");
+        pair.write(pair.active, "gcounter", &[json!({"increment": 1})]);
+    }
+    pair.cluster.plan.confirm_ms = 20_000;
+    pair.end_outage();
+    for ms in 0..20_000 {
+        pair.run(1);
+        assert_ne!(pair.read(pair.other, "lwwregister"), Value::Null, "after {ms} ms");
+    }
+    assert_eq!(pair.read_both("lwwregister"), ["new", "new"]);
+}
