@@ -140,7 +140,7 @@ test("a call on a popular key takes at most two round trips", async (t) => {
   });
 
   for (const algorithm of ["fixed", "sliding"]) {
-    await t.test(`in a ${algorithm} window, and a fresh hit one more`, async () => {
+    await t.test(`in a ${algorithm} window, even if its hits are fresh`, async () => {
       for (const [limit, cost, fresh] of [
         [30, 1, false],
         [100, 3, false],
@@ -150,7 +150,7 @@ test("a call on a popular key takes at most two round trips", async (t) => {
         const limiter = connect(network).limiter(`${algorithm}-${limit}`, { limit, windowMs: 3_600_000, algorithm });
         const visit = (n) => (n % 2 ? limiter.peek("a") : limiter.hit("a", { cost, fresh }));
         const { results, longest } = await traffic(network, visit);
-        assert.ok(longest <= 2 + fresh, `${longest} rounds`);
+        assert.equal(longest, 2);
         const remainingAfter = (n) => Math.max(limit % cost, limit - cost * (1 + (n >> 1)));
         results.forEach(({ remaining }, n) => assert.equal(remaining, remainingAfter(n)));
         assert.equal(results.filter(({ allowed }, n) => allowed && n % 2 === 0).length, Math.floor(limit / cost));

@@ -58,7 +58,7 @@ test("the stores", async (t) => {
     }
   });
 
-  await t.test("send fresh with reads only, and trust a fresh read of an unknown session", async () => {
+  await t.test("send fresh with reads and hits only, and trust a fresh read of an unknown session", async () => {
     await db.pncounter("fresh/without-ttl").increment();
     const sent = [];
     const recording = (url, init) => (sent.push(init.headers["dayfly-fresh"]), fetch(url, init));
@@ -66,7 +66,7 @@ test("the stores", async (t) => {
     assert.equal(await sessionStore(session, client, { fresh: true }).get("unknown"), null);
     assert.deepEqual(sent.splice(0), ["best-effort"]);
     await client.limiter("fresh", { limit: 2, windowMs: HOUR_MS }).hit("without-ttl", { fresh: true });
-    assert.deepEqual(sent, ["true", undefined, undefined]);
+    assert.deepEqual(sent, ["true"]);
   });
 
   await t.test("serve visitors after a restart lost the data, which other calls still report", async (t) => {

@@ -96,13 +96,13 @@ def test_large_values_take_two_round_trips(urls):
 
 @pytest.mark.parametrize("algorithm", ["fixed", "sliding"])
 @pytest.mark.parametrize(("limit", "cost", "fresh"), [(30, 1, False), (100, 3, False), (100, 3, True)])
-def test_hits_and_peeks_take_two_round_trips_and_a_fresh_hit_one_more(urls, algorithm, limit, cost, fresh):
+def test_hits_and_peeks_take_two_round_trips(urls, algorithm, limit, cost, fresh):
     async def check(db, network, key):
         limiter = db.limiter(key, limit=limit, window=3600, algorithm=algorithm)
         results, longest = await traffic(
             network, lambda n: limiter.peek("a") if n % 2 else limiter.hit("a", cost=cost, fresh=fresh)
         )
-        assert longest <= 2 + fresh
+        assert longest <= 2
         assert [it.remaining for it in results] == [
             max(limit % cost, limit - cost * (1 + n // 2)) for n in range(len(results))
         ]

@@ -52,8 +52,7 @@ use crate::values::cell::DataType;
 pub(crate) use export::ExportQuery;
 pub(crate) use export_line::ExportLine;
 pub use gate::{AuthGate, Authorized};
-pub(crate) use header::if_none_match;
-pub(crate) use header::{BrokerNeed, Freshness, ReturnPreference};
+pub(crate) use header::{BrokerNeed, Freshness, ReturnPreference, claim, if_none_match};
 pub(crate) use import::ImportBatch;
 pub(crate) use import_position::ImportPosition;
 pub(crate) use missing_key::explain_missing_key;
@@ -219,13 +218,15 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
     let (context, _) = header::token(&request.headers, "dayfly-context")?.unwrap_or_default();
     let observed = header::observed(&request.headers)?.map(Rc::new);
     let freshness = header::freshness(&request.headers)?;
-    let is_read = match &kind {
-        CallKind::Group(group) => group.kind.has_reads(),
+    let ceiling = if kind.is_write() { parse_ceiling(request, &kind)? } else { None };
+    let may_be_fresh = match &kind {
+        CallKind::Group(_) => true,
         CallKind::Snapshot | CallKind::Watch(_) => false,
-        other => !other.is_write(),
+        other => !other.is_write() || ceiling.is_some(),
     };
-    if freshness.is_some() && (!is_read || header::accepts_events(&request.headers)) {
-        return Err(RequestError::BadRequest("dayfly-fresh is for reads, and not for writes or watches".into()));
+    if freshness.is_some() && (!may_be_fresh || header::accepts_events(&request.headers)) {
+        let reason = "dayfly-fresh is for reads and if-at-most, and not for other writes or watches";
+        return Err(RequestError::BadRequest(reason.into()));
     }
     let (idempotency_key, claim) = match kind {
         CallKind::Write { .. } => (header::idempotency_key(request)?, header::claim(&request.headers)),
@@ -249,7 +250,7 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
         freshness,
         response_max_bytes: header::response_max_bytes(&request.headers),
         store_percent: header::store_percent(&request.headers),
-        ceiling: if kind.is_write() { parse_ceiling(request, &kind)? } else { None },
+        ceiling,
         accepts_incomplete: header::accepts_incomplete(&request.headers),
         kind,
     })

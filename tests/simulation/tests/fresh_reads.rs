@@ -34,7 +34,7 @@ fn fresh_read(mode: &str) -> Request {
 fn attempt(cluster: &mut SimCluster<'_>, node: SimNodeId, request: &mut Request) -> Option<Response> {
     let response = cluster.query(node, request).unwrap();
     let Some(id) = header(&response, "dayfly-lease") else { return Some(response) };
-    request.headers.truncate(1);
+    request.headers.retain(|(name, _)| name != "dayfly-lease");
     request.headers.push(("dayfly-lease".into(), id.into()));
     None
 }
@@ -125,7 +125,13 @@ fn workload_has_many_reads_that_would_have_been_stale() {
 
 #[test]
 fn best_effort_read_whose_round_has_ended_returns_the_local_copy() {
-    run(780_020);
+    let (mut cluster, nodes) = start(1, 100);
+    cluster.plan.loss = 1_000;
+    let mut request = fresh_read("best-effort");
+    assert!(attempt(&mut cluster, nodes[0], &mut request).is_none());
+    cluster.run_for(5_000).unwrap();
+    let response = attempt(&mut cluster, nodes[0], &mut request).expect("the read is served");
+    assert_eq!((response.status, header(&response, "dayfly-fresh")), (404, Some("false")));
 }
 
 #[test]
@@ -161,6 +167,33 @@ fn fresh_group_has_the_acknowledged_writes_and_applies_its_own_once() {
     let body: Value = serde_json::from_slice(&response.body).unwrap();
     assert_eq!([0, 1, 2].map(|index| &body["results"][index]["body"]["value"]), [5, 3, 3], "{body}");
     assert_eq!((header(&response, "dayfly-fresh"), response.after.is_some()), (Some("true"), true));
+}
+
+#[test]
+fn fresh_conditional_write_counts_the_acknowledged_writes() {
+    for (ceiling, is_retry, expected) in [(4, false, 5), (5, false, 6), (5, true, 6)] {
+        let (mut cluster, nodes) = start(1, 100);
+        let increment = |amount: u64| {
+            let body = json!({"increment": amount}).to_string().into();
+            Request { method: "POST".into(), body, ..get_request("/v1/data/gcounter/hits") }
+        };
+        let frame = cluster.query(nodes[1], &increment(5)).unwrap().after.unwrap();
+        while !cluster.confirmed.as_ref().unwrap().contains_key(&(nodes[1], frame)) {
+            cluster.run_for(1).unwrap();
+        }
+        let mut hit = Request { headers: fresh_read("true").headers, ..increment(1) };
+        hit.headers.push(("prefer".into(), format!("if-at-most={ceiling}")));
+        hit.headers.push(("idempotency-key".into(), "hit".into()));
+        hit.headers.extend(is_retry.then(|| ("dayfly-retry".into(), "true".into())));
+        assert!(attempt(&mut cluster, nodes[0], &mut hit).is_none());
+        let response = (0..100).find_map(|_| {
+            cluster.run_for(10).unwrap();
+            attempt(&mut cluster, nodes[0], &mut hit)
+        });
+        let response = response.expect("the write is served");
+        let body: Value = serde_json::from_slice(&response.body).unwrap();
+        assert_eq!((&body["value"], header(&response, "dayfly-fresh")), (&json!(expected), Some("true")));
+    }
 }
 
 #[test]

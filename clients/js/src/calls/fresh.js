@@ -16,13 +16,14 @@ export function isDataPath(/** @type {string} */ path) {
 }
 
 /**
- * Returns the value of the request header, or undefined if the request is not a fresh read.
- * @param {{path: string, write?: boolean, stream?: boolean, until?: unknown}} request
+ * Returns the value of the request header, if the request reads data once. A conditional write does.
+ * @param {{path: string, write?: boolean, prefer?: string, stream?: boolean, until?: unknown}} request
  * @param {unknown} fresh
  */
-export function freshHeader({ path, write, stream, until }, fresh) {
+export function freshHeader({ path, write, prefer, stream, until }, fresh) {
   checkFresh(fresh);
-  return fresh && !write && !stream && !until && isDataPath(path) ? String(fresh) : undefined;
+  if (!fresh || (write && !prefer?.includes("if-at-most"))) return undefined;
+  return !stream && !until && isDataPath(path) ? String(fresh) : undefined;
 }
 
 /**

@@ -107,8 +107,8 @@ export class SlidingCounts {
    * @param {string} [prefer]
    */
   async #update(change, endsAt, options, prefer) {
-    const slot = { type: "pncounter", ...change, expiresIn: (this.windowMs + this.#slotMs) / 1000, ttlIfNone: true };
-    return (await this.handle._post("update", { [endsAt]: slot }, options, prefer)).json;
+    const slot = { type: "pncounter", ...change, expires_in: (this.windowMs + this.#slotMs) / 1000, ttl_if_none: true };
+    return (await this.handle._send({ update: { [endsAt]: slot } }, options, prefer)).json;
   }
 
   /** Returns the range of the ends of the slots that count now. */

@@ -1,4 +1,3 @@
-import { internals } from "../api/internals.js";
 import { bindMethods } from "../base/bind.js";
 import { keyFor } from "../base/bounds.js";
 import { checkOptions } from "../base/error.js";
@@ -22,7 +21,6 @@ const PLAIN_HIT = { cost: 1, read: asStep(urgent()), write: asStep(bestEffort())
 export class Limiter {
   #limit;
   #window;
-  #isFresh;
 
   /**
    * @param {object} db
@@ -40,7 +38,6 @@ export class Limiter {
       throw new TypeError(`a limiter named ${name} exists with another window; give each limit its own name`);
     }
     this.#limit = limit;
-    this.#isFresh = internals(db).fresh;
     this.#window = (/** @type {string} */ id) => {
       if (typeof id !== "string") throw new TypeError(`the id to limit must be a string, not ${typeof id}`);
       return new Window(db, new COUNTS[algorithm](db, keyFor(`${name}/`, id), windowMs));
@@ -49,15 +46,9 @@ export class Limiter {
   }
 
   async hit(/** @type {string} */ id, /** @type {HitOptions | undefined} */ options) {
-    const { cost, read, write } = this.#prepare(options);
+    const { cost, write } = this.#prepare(options);
     const window = this.#window(id);
     const hit = async (/** @type {import("../calls/claims.js").Turn} */ turn) => {
-      if (read.fresh ?? this.#isFresh) {
-        // The read only brings the replica up to date, so it need not wait for the earlier calls.
-        // Its result is valid only if there are none.
-        const before = await window.read(asStep(read));
-        if (!turn.ticket && total(before) + cost > this.#limit) return this.#decide(before, cost);
-      }
       const { slots, endsAt, isSkipped } = await window.add(cost, asStep(write, turn), this.#limit);
       if (isSkipped) return { ...this.#decide(slots, cost), allowed: false };
       if (total(slots) <= this.#limit) return this.#decide(slots, 0);
@@ -83,7 +74,7 @@ export class Limiter {
     const { cost = 1, ...call } = options;
     checkPositive("cost", cost);
     if (cost > this.#limit) throw new TypeError(`a cost of ${cost} can never fit in the limit of ${this.#limit}`);
-    return { cost, read: urgent(call), write: bestEffort(call) };
+    return { cost, read: urgent(call), write: { ...bestEffort(call), fresh: call.fresh } };
   }
 
   async reset(/** @type {string} */ id, /** @type {import("../../index.js").CallOptions} */ options = {}) {

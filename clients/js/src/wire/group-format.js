@@ -33,7 +33,7 @@ export function toRequest(/** @type {Call[]} */ calls, /** @type {number} */ sec
   const headers = new Map([...call.headers, ...last.headers]).set("content-type", "application/json");
   headers.set("prefer", sharedPreferences(call, seconds));
   for (const name of CALL_HEADERS) headers.delete(name);
-  // A group is as fresh as any of its reads.
+  // A group is as fresh as any of its calls.
   for (const fresh of ["best-effort", "true"]) {
     if (calls.some((it) => it.headers.get(FRESH_HEADER) === fresh)) headers.set(FRESH_HEADER, fresh);
   }

@@ -97,6 +97,11 @@ class Request:
         is_data = self.path.startswith(("/v1/data", "/v1/read", "/v1/keys", "/v1/views/"))
         return is_data and not (self.is_write or self.is_stream or "until" in self.query)
 
+    @property
+    def may_be_fresh(self) -> bool:
+        """Whether this is such a read, or a write whose condition is one."""
+        return self.is_data_read or "if-at-most" in self.headers.get("prefer", "")
+
 
 def read_request(names: Iterable[tuple[str, str]], **details: Any) -> Request:
     """Returns a read of several keys, each given by its type and name."""

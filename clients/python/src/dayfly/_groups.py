@@ -59,7 +59,7 @@ def fixed_headers(headers: dict[str, str]) -> frozenset[tuple[str, str]]:
 
 
 def headers_of(calls: Sequence[GroupedCall]) -> dict[str, str]:
-    """A group has the preferences of its writes, if it has any, and is as fresh as any of its reads."""
+    """A group has the preferences of its writes, if it has any, and is as fresh as any of its calls."""
     leading = next((call for call in reversed(calls) if call.is_write), calls[-1])
     headers = leading.headers | {name: value for name, value in calls[-1].headers.items() if name != "prefer"}
     # "true" sorts after "best-effort".

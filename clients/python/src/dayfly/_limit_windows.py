@@ -17,7 +17,6 @@ from ._effects import Plan
 from ._errors import Unavailable, ignoring
 from ._handles import NAME_BYTES_MAX, segment
 from ._lock import LOCK
-from ._order import Turn
 from ._requester import Requester
 from ._values import to_json
 
@@ -55,16 +54,8 @@ class Window(ABC):
         """`access` is that of the whole call, which keeps one turn for all its requests."""
         self.path = f"/v1/data/{self.type}/{segment(key)}"
         self._claims: Claims | None = Claims({KeyName(self.type, key): access})
-        self._turn = Turn(requester.session, self._claims, math.inf, pause_seconds=0)
         self._requester, self._window_ms = requester, window_ms
         self._all_held: dict[str, _Held] = requester.cluster.held_hits
-
-    def catch_up(self) -> Plan[Slots]:
-        """Makes a fresh read without waiting for earlier calls. If there are any, returns no slots."""
-        is_queued = (yield self._turn) is not None
-        self._claims = None
-        slots = yield from self.read()
-        return {} if is_queued else slots
 
     def read(self) -> Plan[Slots]:
         return self._with_held((yield from self._read()))

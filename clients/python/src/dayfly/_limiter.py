@@ -55,10 +55,7 @@ class Limiter(Bound[M]):
     def hit(self, id: str, *, cost: int = 1, fresh: Fresh | None = None) -> Plan[LimitDecision]:
         """Counts a hit if it fits in the limit. A rejected hit is not counted."""
         self._check_cost(cost)
-        window = self._window(id, HIT, fresh)
-        if self._reader(fresh).fresh and sum((before := (yield from window.catch_up())).values()) + cost > self._limit:
-            return self._decide(before, cost)
-        slots, is_allowed = yield from self._window(id, HIT).add_within(cost, self._limit)
+        slots, is_allowed = yield from self._window(id, HIT, fresh).add_within(cost, self._limit)
         return self._decide(slots, 0) if is_allowed else replace(self._decide(slots, cost), allowed=False)
 
     @call

@@ -71,7 +71,7 @@ class Retries:
         cluster = self._cluster = requester.cluster
         self._request, self._session, self._losses = request, requester.session, requester.losses
         self._is_lenient, self._is_poll = requester.is_lenient, poll_seconds is not None
-        self._fresh = requester.fresh if requester.fresh and request.is_data_read else False
+        self._fresh = requester.fresh if requester.fresh and request.may_be_fresh else False
         deadline = cluster.urgent_deadline if request.is_urgent else cluster.deadline
         self._seconds = deadline if poll_seconds is None else poll_seconds
         self._began = time.monotonic()

@@ -19,7 +19,7 @@ const CALL_HEADERS: [&str; 4] = ["idempotency-key", "dayfly-retry", "dayfly-obse
 pub enum GroupKind {
     Reads,
     Writes,
-    /// Reads and writes. A host admits it as a write, but it may be fresh.
+    /// Reads and writes. A host admits it as a write.
     Mixed,
 }
 

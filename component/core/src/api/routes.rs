@@ -90,6 +90,15 @@ pub static ROUTES: [ApiRoute; 27] = [
         summary: "Apply one operation to a key",
         body: Some("{type}.Operation"),
         response: Some("{type}.Item"),
+        headers: &[
+            "dayfly-after",
+            "dayfly-context",
+            "dayfly-observed",
+            "idempotency-key",
+            "dayfly-retry",
+            "dayfly-fresh",
+            "prefer",
+        ],
         parse: update,
         ..WRITE
     },
@@ -145,7 +154,7 @@ pub static ROUTES: [ApiRoute; 27] = [
         path: group::WRITES_PATH,
         id: "group_writes",
         summary: "Run many independent writes",
-        headers: &["dayfly-after", "dayfly-context", "prefer"],
+        headers: &["dayfly-after", "dayfly-context", "dayfly-fresh", "prefer"],
         ..GROUP
     },
     ApiRoute {

@@ -12,7 +12,9 @@ impl Replica {
         self.node.apply_folds();
         self.corrections.make_before_request(&mut self.node, &mut self.idempotency, turn);
         self.node.store.begin_request();
-        let (mut response, after) = match api::parse(request).and_then(|call| self.handle_call(call, turn)) {
+        let admitted = self.claims.await_broker(&self.node, api::claim(&request.headers), turn.now);
+        let call = admitted.and_then(|()| api::parse(request));
+        let (mut response, after) = match call.and_then(|call| self.handle_call(call, turn)) {
             Ok(result) => result,
             Err(error) => (ApiResponse::error(&error), None),
         };

@@ -77,6 +77,16 @@ enum LeaseClaimStage {
     Confirmed(BarrierMark),
 }
 
+impl LeaseClaimStage {
+    fn awaits_broker(self, node: &Node) -> bool {
+        match self {
+            Self::Waiting => false,
+            Self::Publishing(_) => true,
+            Self::Confirmed(mark) => !node.barrier.has_passed(mark),
+        }
+    }
+}
+
 impl LeaseClaims {
     pub fn len(&self) -> usize {
         self.open.len()
@@ -108,6 +118,14 @@ impl LeaseClaims {
     /// theirs or for the broker.
     pub fn is_blocked(&self, number: u64) -> bool {
         self.open.get(&number).is_some_and(|claim| claim.stage == LeaseClaimStage::Waiting)
+    }
+
+    /// Hosts repeat a waiting request after every event. While its leases wait for the broker, this
+    /// fails with [`RequestError::Pending`], so that the request need not be parsed again.
+    pub fn await_broker(&mut self, node: &Node, number: Option<u64>, now: Timestamp) -> Result<(), RequestError> {
+        let Some((number, claim)) = number.and_then(|it| Some((it, self.open.get_mut(&it)?))) else { return Ok(()) };
+        claim.requested_at = now;
+        if claim.stage.awaits_broker(node) { Err(RequestError::Pending(Wait::Lease(number))) } else { Ok(()) }
     }
 
     /// Acquires a lease for each of `needs`, all in one frame.
@@ -146,8 +164,8 @@ impl LeaseClaims {
             {
                 self.take_leases(node, number, &needs, turn)?;
             }
-            LeaseClaimStage::Confirmed(mark)
-                if node.barrier.has_passed(mark) && can_decide && node.inbox_check.is_verified() =>
+            LeaseClaimStage::Confirmed(_)
+                if !stage.awaits_broker(node) && can_decide && node.inbox_check.is_verified() =>
             {
                 if rights::are_covered(&node.store, &needs) {
                     node.counts.leases_granted += 1;

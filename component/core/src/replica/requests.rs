@@ -43,14 +43,14 @@ impl Replica {
         freshness: Freshness,
         turn: &mut Turn<'_>,
     ) -> Result<(ApiResponse, Option<FrameId>), RequestError> {
-        // A group that waits for counter leases was admitted before. With `BestEffort`, that may
-        // have been in an outage.
-        let lease = call.claim.filter(|number| self.claims.is_open(*number));
-        let is_fresh = match lease {
+        // A write that waits for counter leases or for its first attempt was admitted before. With
+        // `BestEffort`, that may have been in an outage.
+        let claim = call.claim.filter(|number| self.claims.is_open(*number) || *number == Wait::Retry.id());
+        let is_fresh = match claim {
             Some(_) => freshness == Freshness::Required,
             None => self.fresh_reads.admit(&mut self.node, (freshness, call.broker), call.claim, turn.now)?,
         };
-        let (mut response, after) = match self.handle_call(ApiCall { claim: lease, ..call }, turn) {
+        let (mut response, after) = match self.handle_call(ApiCall { claim, ..call }, turn) {
             Ok(served) => served,
             Err(error @ RequestError::Pending(_)) => return Err(error),
             Err(error) => (ApiResponse::error(&error), None),
