@@ -64,6 +64,24 @@ fn retry_without_a_first_attempt_is_applied_or_rejected_after_the_wait() {
 }
 
 #[test]
+fn values_that_expired_under_a_retry_stay_expired_when_its_first_attempt_is_collected() {
+    let mut pair = Pair::new();
+    let (active, other) = (pair.active, pair.other);
+    let add = |element: u64, seconds: u64| [json!({"add": [element]}), json!({"expire": true, "expires_in": seconds})];
+    pair.cluster.disconnect(other);
+    assert_eq!(pair.send(other, "orset", &add(0, 12), &[KEY]), Value::Null);
+    pair.write(active, "orset", &add(1, 200));
+    pair.run(6_000);
+    assert_eq!(pair.send(active, "orset", &add(0, 12), &[KEY]), Value::Null);
+    pair.end_outage();
+    pair.run(13_000);
+    for seconds in 0..60 {
+        assert_eq!(pair.read_both("orset"), [Value::Null, Value::Null], "after {seconds} s");
+        pair.run(1_000);
+    }
+}
+
+#[test]
 fn retry_waits_only_briefly_for_a_silent_broker() {
     let mut pair = Pair::new();
     pair.cluster.plan.loss = 1_000;
