@@ -17,13 +17,13 @@ export function isDataPath(/** @type {string} */ path) {
 
 /**
  * Returns the value of the request header, if the request reads data once. A conditional write does.
- * @param {{path: string, write?: boolean, prefer?: string, stream?: boolean, until?: unknown}} request
+ * @param {{path: string, write?: boolean, prefer?: string | false, stream?: boolean, until?: unknown}} request
  * @param {unknown} fresh
  */
 export function freshHeader({ path, write, prefer, stream, until }, fresh) {
   checkFresh(fresh);
-  if (!fresh || (write && !prefer?.includes("if-at-most"))) return undefined;
-  return !stream && !until && isDataPath(path) ? String(fresh) : undefined;
+  const reads = !write || (prefer && prefer.includes("if-at-most"));
+  return fresh && reads && !stream && !until && isDataPath(path) ? String(fresh) : undefined;
 }
 
 /**
