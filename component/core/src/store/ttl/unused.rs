@@ -63,13 +63,21 @@ impl Ttls {
     }
 
     /// Like `unused`, without the entries whose values a collection may have removed here
-    /// but not yet at a peer.
+    /// but not yet at a peer, and without those that have overtaken their values.
     pub fn removable(&self, store: &Store, cell: &Cell) -> Vec<Dot> {
         let is_recent = |entry: &TtlEntry| {
             let applying = self.generation(entry.start).map_or(entry.at, |ttl| ttl.expiry.at);
             !may_be_collected(entry.at.min(applying), store.now())
         };
-        self.unused(store, cell).into_iter().filter(is_recent).map(|entry| entry.dot).collect()
+        let unused = self.unused(store, cell).into_iter().filter(is_recent);
+        unused.filter(|entry| self.is_founded(entry.start)).map(|entry| entry.dot).collect()
+    }
+
+    /// Returns whether the generation has a cover or a write's deadline. Otherwise only a later
+    /// `expire` has arrived, whose deadline may be the only one left for the missing values.
+    fn is_founded(&self, born: Timestamp) -> bool {
+        self.deadlines.iter().any(|deadline| deadline.span.born == born && deadline.follows_write)
+            || self.covers.iter().any(|entry| entry.cover.time == born)
     }
 
     /// Returns the values that the entry `dot` was certainly set on. Omits counter totals, whose

@@ -124,6 +124,23 @@ fn write_at_a_third_replica_follows_the_subtraction() {
 }
 
 #[test]
+fn total_keeps_its_ttl_if_the_deletion_has_seen_only_the_renewal() {
+    let mut pair = Pair::new();
+    let (writer, deleter) = (pair.active, pair.other);
+    let expire = |seconds: u64| json!({"expire": true, "expires_in": seconds});
+    let late = [json!({"increment": 1}), expire(5)].map(|it| frames_of(&mut pair, writer, "gcounter", it));
+    let renewal = write_and_die(&mut pair, writer, "gcounter", expire(40));
+    pair.cluster.receive(deleter, &renewal).expect("a call");
+    pair.write(deleter, "gcounter", &[json!({"increment": 8})]);
+    pair.write(deleter, "gcounter", &[json!({"delete": true})]);
+    pair.cluster.receive(deleter, &late.concat()).expect("a call");
+    pair.run(30_000);
+    assert_eq!(pair.read(deleter, "gcounter"), 1);
+    pair.run(15_000);
+    assert_eq!(pair.read(deleter, "gcounter"), Value::Null);
+}
+
+#[test]
 fn subtraction_waits_for_a_missing_write_of_the_same_writer() {
     let mut pair = Pair::new();
     let (writer, deleter) = (pair.active, pair.other);
