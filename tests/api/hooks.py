@@ -11,7 +11,7 @@ CONTEXT_OF_AN_EMPTY_READ = "01-01-"
 EXPECTED = {
     400: r"use only one of `count`|`\w+` and `\w+` cannot be used together|`after` must be the"
     r"|`order` needs `top` or `rank`"
-    r"|ttl_if_none needs a number"
+    r"|ttl_if_none needs a number|dayfly-fresh is for reads and if-at-most"
     r"|a key must be 1 to 1024 bytes, not \d{4}"
     r"|a bcounter can only be deleted entirely|for (this view|a \w+), `until` must be|does not support `until`"
     r"|a trigger cannot decrement a bcounter|a definition must be at most|the URL (must|has)"
