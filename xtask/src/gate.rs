@@ -11,11 +11,12 @@ struct SeededTest {
     seeds: u64,
 }
 
+/// The test with the most detailed model comes first, since it is the most likely to fail.
 const TESTS: [SeededTest; 4] = [
+    SeededTest { name: "features::combined_features_match_the_reference_model", seeds: 3_000 },
     SeededTest { name: "durability::acknowledged_writes_are_never_lost", seeds: 20_000 },
     SeededTest { name: "durability::invariants_hold_with_ttls_that_outlast_folding", seeds: 40_000 },
     SeededTest { name: "bucket::killing_all_replicas_loses_no_acknowledged_write", seeds: 4_000 },
-    SeededTest { name: "features::combined_features_match_the_reference_model", seeds: 3_000 },
 ];
 
 /// The arguments of `cargo xtask gate`.
