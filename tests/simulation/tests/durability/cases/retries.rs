@@ -66,13 +66,14 @@ fn retry_without_a_first_attempt_is_applied_or_rejected_after_the_wait() {
 #[test]
 fn values_that_expired_under_a_retry_stay_expired_when_its_first_attempt_is_collected() {
     let mut pair = Pair::new();
-    let (active, other) = (pair.active, pair.other);
+    let (active, other, third) = (pair.active, pair.other, join(&mut pair.cluster, "third", false));
+    pair.run(2_000);
     let add = |element: u64, seconds: u64| [json!({"add": [element]}), json!({"expire": true, "expires_in": seconds})];
     pair.cluster.disconnect(other);
     assert_eq!(pair.send(other, "orset", &add(0, 12), &[KEY]), Value::Null);
     pair.write(active, "orset", &add(1, 200));
     pair.run(6_000);
-    assert_eq!(pair.send(active, "orset", &add(0, 12), &[KEY]), Value::Null);
+    assert_eq!(pair.send(third, "orset", &add(0, 12), &[KEY]), Value::Null);
     pair.end_outage();
     pair.run(13_000);
     for seconds in 0..60 {
