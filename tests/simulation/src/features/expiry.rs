@@ -234,7 +234,10 @@ impl ItemChecker<'_> {
     fn must_capture(&self, first: usize, write: usize) -> bool {
         let (start, both) = (self.placement(first), EventSet::of(first) | EventSet::of(write));
         let values = start.listed_values.must | (self.item.writes & EventSet::of(first));
-        let ttls = self.ttls().filter(|ttl| self.event(first).at < self.item.deadline(ttl));
+        // If `first` had not seen a TTL that had passed, its values may have expired under that.
+        let has_followed =
+            |ttl| self.item.deadline(ttl) <= self.event(first).at && self.event(first).seen.must.has(ttl);
+        let ttls = self.ttls().filter(|ttl| !has_followed(ttl));
         let is_running = |ttl| self.item.deadline(ttl) != NEVER && self.event(ttl).merged_with.has(write);
         start.generations == EventSet::of(first)
             && (self.item.settled & self.known.must).contains(both)

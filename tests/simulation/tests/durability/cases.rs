@@ -10,6 +10,7 @@ mod folded_ttls;
 mod late_deletions;
 mod late_ttls;
 mod missed_deletions;
+mod overtaken_ttls;
 mod retries;
 mod rewritten_keys;
 mod unseen_attempts;

@@ -58,26 +58,28 @@ impl Ttls {
                 founder.map(|dot| TtlEntry { dot, ..generation.into() }).into_iter().for_each(&mut keep);
             }
         }
+        let covers = self.covers.iter().filter(|entry| used.contains(&entry.dot));
+        let setting: Vec<Dot> = covers.filter_map(|entry| self.deadline_of_cover(entry)).collect();
+        used.extend(setting);
         let entries = self.deadlines.iter().map(TtlEntry::from).chain(self.covers.iter().map(TtlEntry::from));
         entries.filter(|entry| !used.contains(&entry.dot)).collect()
     }
 
+    /// Returns the last deadline that a request's cover has from its own writer. A deleter that has
+    /// only another writer's renewal removes it, and the listed values must not be left without any.
+    fn deadline_of_cover(&self, CoverEntry { dot, cover, .. }: &CoverEntry) -> Option<Dot> {
+        let is_own = |deadline: &&Deadline| deadline.dot.writer == dot.writer && deadline.span.born == cover.time;
+        self.deadlines.iter().rfind(is_own).filter(|_| !cover.is_weak).map(|deadline| deadline.dot)
+    }
+
     /// Like `unused`, without the entries whose values a collection may have removed here
-    /// but not yet at a peer, and without those that have overtaken their values.
+    /// but not yet at a peer.
     pub fn removable(&self, store: &Store, cell: &Cell) -> Vec<Dot> {
         let is_recent = |entry: &TtlEntry| {
             let applying = self.generation(entry.start).map_or(entry.at, |ttl| ttl.expiry.at);
             !may_be_collected(entry.at.min(applying), store.now())
         };
-        let unused = self.unused(store, cell).into_iter().filter(is_recent);
-        unused.filter(|entry| self.is_founded(entry.start)).map(|entry| entry.dot).collect()
-    }
-
-    /// Returns whether the generation has a cover or a write's deadline. Otherwise only a later
-    /// `expire` has arrived, whose deadline may be the only one left for the missing values.
-    fn is_founded(&self, born: Timestamp) -> bool {
-        self.deadlines.iter().any(|deadline| deadline.span.born == born && deadline.follows_write)
-            || self.covers.iter().any(|entry| entry.cover.time == born)
+        self.unused(store, cell).into_iter().filter(is_recent).map(|entry| entry.dot).collect()
     }
 
     /// Returns the values that the entry `dot` was certainly set on. Omits counter totals, whose
@@ -98,8 +100,7 @@ impl Ttls {
     /// Iterates over the entries that stand for values which may still arrive.
     pub(in crate::store) fn awaiting(&self, store: &Store) -> impl Iterator<Item = TtlEntry> {
         let is_missing = |dot: Dot| !store.has_all_up_to(dot);
-        let deadlines =
-            self.deadlines.iter().filter(move |own| own.follows_write && is_missing(own.dot) && !self.is_repeated(own));
+        let deadlines = self.deadlines.iter().filter(move |own| is_missing(own.dot) && !self.is_repeated(own));
         let covers = self.covers.iter().filter(move |entry| entry.cover.values().any(is_missing));
         deadlines.map(TtlEntry::from).chain(covers.map(TtlEntry::from))
     }

@@ -36,6 +36,13 @@ struct Membership {
     is_captured: bool,
 }
 
+impl Membership {
+    /// A replica may capture a value whose cover has not arrived, so a request takes precedence.
+    fn rank(&self) -> impl Ord + use<> {
+        (!self.is_captured, self.generation.rank())
+    }
+}
+
 impl TimedValue {
     /// Returns whether no TTL applies to the value, nor the removal of one.
     pub fn is_free(&self) -> bool {
@@ -106,7 +113,7 @@ impl Ttls {
         memberships.sort_by_key(|it| (it.generation.span.born, it.is_captured));
         memberships.into_iter().reduce(|home, next| {
             let was_running = home.generation.outlasts(next.generation.span.born);
-            if was_running && next.generation.rank() > home.generation.rank() { next } else { home }
+            if was_running && next.rank() > home.rank() { next } else { home }
         })
     }
 

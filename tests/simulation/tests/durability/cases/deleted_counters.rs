@@ -13,7 +13,7 @@ use super::{Pair, RETENTION_MS, batch};
 use crate::{cluster, join, operate};
 
 /// Returns the frames of a write at `node`, which the broker does not deliver.
-fn frames_of(pair: &mut Pair, node: SimNodeId, data_type: &str, operation: Value) -> Vec<Vec<u8>> {
+pub(super) fn frames_of(pair: &mut Pair, node: SimNodeId, data_type: &str, operation: Value) -> Vec<Vec<u8>> {
     let request = batch(data_type, &[operation], &[]);
     let frames = pair.cluster.with_core(node, |replica, turn| {
         let response = replica.invoke(&request, turn);
@@ -23,7 +23,7 @@ fn frames_of(pair: &mut Pair, node: SimNodeId, data_type: &str, operation: Value
     frames.expect("a call").into_iter().map(|frame| frame.body).collect()
 }
 
-fn write_and_die(pair: &mut Pair, node: SimNodeId, data_type: &str, operation: Value) -> Vec<Vec<u8>> {
+pub(super) fn write_and_die(pair: &mut Pair, node: SimNodeId, data_type: &str, operation: Value) -> Vec<Vec<u8>> {
     let frames = frames_of(pair, node, data_type, operation);
     pair.cluster.kill(node);
     frames
@@ -121,23 +121,6 @@ fn write_at_a_third_replica_follows_the_subtraction() {
         let response = write(&mut cluster, third, action);
         assert_eq!(serde_json::from_slice::<Value>(&response.body).unwrap_or_default()["value"], expected);
     }
-}
-
-#[test]
-fn total_keeps_its_ttl_if_the_deletion_has_seen_only_the_renewal() {
-    let mut pair = Pair::new();
-    let (writer, deleter) = (pair.active, pair.other);
-    let expire = |seconds: u64| json!({"expire": true, "expires_in": seconds});
-    let late = [json!({"increment": 1}), expire(5)].map(|it| frames_of(&mut pair, writer, "gcounter", it));
-    let renewal = write_and_die(&mut pair, writer, "gcounter", expire(40));
-    pair.cluster.receive(deleter, &renewal).expect("a call");
-    pair.write(deleter, "gcounter", &[json!({"increment": 8})]);
-    pair.write(deleter, "gcounter", &[json!({"delete": true})]);
-    pair.cluster.receive(deleter, &late.concat()).expect("a call");
-    pair.run(30_000);
-    assert_eq!(pair.read(deleter, "gcounter"), 1);
-    pair.run(15_000);
-    assert_eq!(pair.read(deleter, "gcounter"), Value::Null);
 }
 
 #[test]
