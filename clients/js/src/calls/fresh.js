@@ -16,8 +16,8 @@ export function isDataPath(/** @type {string} */ path) {
 }
 
 /**
- * Returns the value of the request header, if the request reads data once. A conditional write does.
- * @param {{path: string, write?: boolean, prefer?: string | false, stream?: boolean, until?: unknown}} request
+ * Returns the value of the request header, for a read of data or a conditional write.
+ * @param {import("./transport.js").ApiRequest} request
  * @param {unknown} fresh
  */
 export function freshHeader({ path, write, prefer, stream, until }, fresh) {

@@ -66,7 +66,7 @@ impl Ttls {
     }
 
     /// Returns the last deadline that a request's cover has from its own writer. A deleter that has
-    /// only another writer's renewal removes it, and the listed values must not be left without any.
+    /// only another writer's renewal removes that, and the listed values then need this one.
     fn deadline_of_cover(&self, CoverEntry { dot, cover, .. }: &CoverEntry) -> Option<Dot> {
         let is_own = |deadline: &&Deadline| deadline.dot.writer == dot.writer && deadline.span.born == cover.time;
         self.deadlines.iter().rfind(is_own).filter(|_| !cover.is_weak).map(|deadline| deadline.dot)
