@@ -58,7 +58,7 @@ impl Ttls {
                 founder.map(|dot| TtlEntry { dot, ..generation.into() }).into_iter().for_each(&mut keep);
             }
         }
-        let covers = self.covers.iter().filter(|entry| used.contains(&entry.dot));
+        let covers = self.covers.iter().filter(|entry| !entry.cover.is_weak && used.contains(&entry.dot));
         let setting: Vec<Dot> = covers.filter_map(|entry| self.deadline_of_cover(entry)).collect();
         used.extend(setting);
         let entries = self.deadlines.iter().map(TtlEntry::from).chain(self.covers.iter().map(TtlEntry::from));
@@ -68,8 +68,9 @@ impl Ttls {
     /// Returns the last deadline that a request's cover has from its own writer. A deleter that has
     /// only another writer's renewal removes that, and the listed values then need this one.
     fn deadline_of_cover(&self, CoverEntry { dot, cover, .. }: &CoverEntry) -> Option<Dot> {
-        let is_own = |deadline: &&Deadline| deadline.dot.writer == dot.writer && deadline.span.born == cover.time;
-        self.deadlines.iter().rfind(is_own).filter(|_| !cover.is_weak).map(|deadline| deadline.dot)
+        let end = self.deadlines.partition_point(|deadline| deadline.dot.writer <= dot.writer);
+        let mut own = self.deadlines[..end].iter().rev().take_while(|deadline| deadline.dot.writer == dot.writer);
+        own.find(|deadline| deadline.span.born == cover.time).map(|deadline| deadline.dot)
     }
 
     /// Like `unused`, without the entries whose values a collection may have removed here
