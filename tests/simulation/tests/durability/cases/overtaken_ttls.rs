@@ -49,6 +49,22 @@ fn value_keeps_a_ttl_if_the_deletion_has_seen_only_its_renewal() {
 }
 
 #[test]
+fn total_keeps_the_renewal_of_its_own_writer_that_a_deletion_has_seen() {
+    let mut pair = Pair::new();
+    let (writer, deleter) = (pair.active, pair.other);
+    let late = [json!({"increment": 1}), expire(5)].map(|it| frames_of(&mut pair, writer, "gcounter", it));
+    let renewal = write_and_die(&mut pair, writer, "gcounter", expire(40));
+    pair.cluster.receive(deleter, &renewal).expect("a call");
+    pair.write(deleter, "gcounter", &[json!({"increment": 8})]);
+    pair.write(deleter, "gcounter", &[json!({"delete": true})]);
+    pair.cluster.receive(deleter, &late.concat()).expect("a call");
+    pair.run(30_000);
+    assert_eq!(pair.read(deleter, "gcounter"), 1);
+    pair.run(15_000);
+    assert_eq!(pair.read(deleter, "gcounter"), Value::Null);
+}
+
+#[test]
 fn capture_does_not_replace_a_ttl_that_was_set_on_the_value() {
     let mut pair = Pair::new();
     let (writer, capturer) = (pair.active, pair.other);
