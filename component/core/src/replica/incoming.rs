@@ -76,6 +76,7 @@ impl Replica {
                 }
             }
             FrameBody::Probe(number) => self.handle_probe(from, number, turn),
+            FrameBody::Handover(handover) if handover.is_obsolete() => {}
             FrameBody::Handover(handover) => self.node.take_handover(handover, turn.now),
             FrameBody::SnapshotDue => self.node.log.begin(Some(self.calls.messages), turn.now),
         }

@@ -24,6 +24,12 @@ pub struct Handover {
 }
 
 impl Handover {
+    /// Peers would apply the TTL rules of 0.2.0 to new writes under one of its ids, so a decoded
+    /// handover of such an id is discarded.
+    pub fn is_obsolete(&self) -> bool {
+        self.last.writer.merges_ttls()
+    }
+
     /// Appends the encoding of the handover.
     pub fn write(&self, out: &mut ByteWriter) {
         out.wide(self.last.writer.0);

@@ -133,6 +133,29 @@ pub fn prefix_of_sequenced(payload: &[u8]) -> &[u8] {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Recorded(pub String, pub String, #[serde(default)] pub Option<Effect>);
 
+/// A decoded idempotency record, with what its writer's id adds to the payload.
+#[derive(Debug)]
+pub struct StoredRecord {
+    /// The digest of the request.
+    pub digest: String,
+    /// `None` if the record only extends the lifetime of its key.
+    pub effect: Option<Effect>,
+    /// Whether the key lacks its caller's scope, and so matches a retry by any caller.
+    pub is_in_every_scope: bool,
+    /// Whether `effect` lists the items that the request left unchanged.
+    pub lists_skipped: bool,
+}
+
+impl StoredRecord {
+    /// Decodes the entry with this dot, unless it holds other data.
+    pub fn decode(dot: Dot, payload: &[u8]) -> Option<Self> {
+        let Recorded(_, digest, effect) = Recorded::parse(payload)?;
+        // Member format 6 added both the scope and the list.
+        let has_both = dot.writer.has_generations();
+        Some(Self { digest, effect, is_in_every_scope: !has_both, lists_skipped: has_both })
+    }
+}
+
 /// The changes that a request made: the number of dots that it created, not counting its
 /// idempotency record, and the amounts that it added to counters. Any replica can use these to undo
 /// a duplicate execution.
