@@ -99,6 +99,7 @@ impl ApiResponse {
         store.prefetch(&keys, |(name, _)| name);
         let items = keys.into_iter().map(|(name, data_type)| {
             types::check_work(store)?;
+            store.return_to(name);
             let item = read(store, name, data_type, RESPONSE_MAX_BYTES).ok_or(RequestError::ValueTooLarge)?;
             bytes += item.len();
             if bytes > RESPONSE_MAX_BYTES { Err(RequestError::ResponseTooLarge) } else { Ok(item) }

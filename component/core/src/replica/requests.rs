@@ -127,6 +127,7 @@ impl Replica {
             CallKind::ReadMany(keys) => {
                 let keys = keys.iter().map(|(name, data_type)| (&**name, *data_type));
                 let response = ApiResponse::read_many(&self.node.store, keys.clone())?.with_etag();
+                let keys = keys.inspect(|(name, _)| self.node.store.return_to(name));
                 tokens::attach(&self.node, response, (call.context, call.after), keys)
             }
             CallKind::Group(group) => {

@@ -184,6 +184,14 @@ impl CellTable {
         }
     }
 
+    /// Makes the next search begin where `name` was last found or prefetched. The cells beside the
+    /// previous search would each cost a cache miss.
+    pub fn return_to(&self, name: &str) {
+        if self.is_large() {
+            self.resume_at(name, self.recent_for(name).get());
+        }
+    }
+
     /// Makes the next search for `name` begin at `place`, which may be stale.
     pub fn resume_at(&self, name: &str, place: BlockPosition) {
         self.hint_for(name).set(place);

@@ -194,6 +194,11 @@ impl Store {
         self.cells.prefetch(items, name_of);
     }
 
+    /// Speeds up the next search, which is for a key that was prefetched.
+    pub fn return_to(&self, name: &str) {
+        self.cells.return_to(name);
+    }
+
     /// Iterates in order over all non-empty cells that are greater than or equal to `from`.
     pub fn cells_from<'s>(&'s self, from: &Cell) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
         self.cells
