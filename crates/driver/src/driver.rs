@@ -7,6 +7,7 @@ mod maintenance;
 mod outage;
 mod polling;
 mod resends;
+mod servers;
 mod short;
 mod store;
 mod turn;
@@ -21,6 +22,7 @@ pub use self::handover::PeerStatus;
 pub use self::outage::{BEST_EFFORT_WAIT, EAGER_WAIT};
 pub use self::polling::Recency;
 use self::polling::{PollingState, QueuedRequest};
+use self::servers::Recount;
 pub use self::short::ShortPolicy;
 use self::short::ShortState;
 pub use self::store::{StoreCondition, Throttling};
@@ -212,6 +214,7 @@ pub struct Driver<H: Host> {
     polling: Option<PollingState>,
     /// Set while the replica serves bootstrapping peers before it leaves.
     handover: Option<Handover>,
+    recount: Option<Recount>,
     stranded_peers: u64,
     waiting_max: usize,
 
@@ -272,6 +275,7 @@ impl<H: Host> Driver<H> {
             short: None,
             polling: None,
             handover: None,
+            recount: None,
             stranded_peers: 0,
             waiting_max: outage::WAITING_MAX,
             frames: Frames::default(),

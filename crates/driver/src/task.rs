@@ -32,6 +32,9 @@ pub enum Task<H: Host> {
     /// Query the number of unconfirmed writes (`unsettled` in `GET /v1/status`) and pass it to
     /// [`crate::Driver::unsent`].
     CountUnsent,
+    /// Count the consumers of the queue `anyone` in the background. If there are none, call
+    /// `shared-store.end-search`. See [`crate::Driver::recount_servers`].
+    CountServers,
     /// Start connecting to the broker. Declare the inbox, then consume it and the `combiner` queue,
     /// which holds deltas to merge and rebroadcast. Report the result with
     /// [`crate::Driver::linked`] or [`crate::Driver::unlinked`].

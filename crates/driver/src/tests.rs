@@ -171,6 +171,7 @@ impl Rig {
                 self.driver.peers(self.peers, self.now());
                 return "count unsent".to_owned();
             }
+            Task::CountServers => return "count servers".to_owned(),
             Task::Connect => return "connect".to_owned(),
             Task::Disconnect => return "disconnect".to_owned(),
             Task::Retire => return "retire".to_owned(),

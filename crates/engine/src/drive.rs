@@ -34,6 +34,7 @@ use dayfly_common::http::confirm::{ConfirmRules, Confirmation};
 use dayfly_common::short::{self, ShortSettings};
 use dayfly_common::watches::{PollQueue, is_poll};
 use dayfly_driver::{Driver, Policy, SETTLE_MAX, SLEEP_MAX, Task};
+use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
@@ -49,7 +50,7 @@ use self::storage::{Checkpointer, StorageEvent};
 pub use self::subscription::Watched;
 use self::watches::WatchedReads;
 use self::webhooks::{WebhookResult, Webhooks};
-use crate::broker::{Attachment, Broker, BrokerError, Link};
+use crate::broker::{Attachment, BoxFuture, Broker, BrokerError, Link};
 use crate::contract::{Effects, Receipt, Request, Response, Timestamp};
 use crate::instance::Instance;
 use crate::lost::Lost;
@@ -134,6 +135,9 @@ impl LoopCommand {
 const COMMANDS_PER_TURN: usize = 32;
 /// With this many clients waiting, their throughput matters more than the latency of one response.
 const FEW_CLIENTS: usize = 8;
+/// How often a bootstrapping replica checks that a peer can still serve it. Each check opens
+/// channels on a connection that up to a hundred replicas share.
+const RECOUNT_EVERY: Duration = Duration::from_secs(1);
 
 /// The reason for exiting the event loop. A broken connection is not one, since the loop
 /// reconnects.
@@ -155,6 +159,8 @@ pub(crate) struct StartedInstance {
     pub(crate) effects: Effects,
     /// Whether the configured broker log was missing before the replica connected.
     pub(crate) log_may_be_lost: bool,
+    /// Whether the broker has reported a peer that can serve the bootstrap.
+    pub(crate) expects_peer: bool,
 }
 
 /// The event loop of one replica, with all the state that it owns.
@@ -177,6 +183,8 @@ pub(crate) struct EventLoop {
     is_loaded: bool,
     watches: WatchedReads,
     webhooks: Webhooks,
+    /// The count of peers that can serve the bootstrap, while it is in progress.
+    counting: Option<BoxFuture<'static, Option<usize>>>,
     recycler: Recycler,
     reporter: StatusPublisher,
     counters: Counters,
@@ -190,6 +198,7 @@ enum LoopEvent {
     Read(LogReadResult),
     Storage(StorageEvent),
     Called(WebhookResult),
+    Counted(Option<usize>),
     PollsDue,
     Due,
 }
@@ -197,7 +206,7 @@ enum LoopEvent {
 impl EventLoop {
     pub(crate) fn new(
         commands: mpsc::Receiver<LoopCommand>,
-        StartedInstance { runtime, instance, effects, log_may_be_lost }: StartedInstance,
+        StartedInstance { runtime, instance, effects, log_may_be_lost, expects_peer }: StartedInstance,
         broker: Arc<dyn Broker>,
         attachment: Attachment,
         link: Option<Box<dyn Link>>,
@@ -226,6 +235,9 @@ impl EventLoop {
         if log_may_be_lost {
             driver.doubt_log();
         }
+        if expects_peer && options.config.log_bytes > 0 {
+            driver.recount_servers(RECOUNT_EVERY);
+        }
         let rng = || Rng::new(SystemWorld.random_u64());
         let connection = ConnectionManager::new(Arc::clone(&broker), attachment, link, clock, rng(), counters.clone());
         let confirm_rules = ConfirmRules {
@@ -247,6 +259,7 @@ impl EventLoop {
             is_loaded: false,
             watches: WatchedReads::new(),
             webhooks: Webhooks::default(),
+            counting: None,
             recycler: Recycler::new(runtime),
             reporter: StatusPublisher::new(),
             counters,
@@ -343,6 +356,7 @@ impl EventLoop {
                 read = self.replay.next() => LoopEvent::Read(read),
                 event = self.storage.next(epoch, is_ready) => LoopEvent::Storage(event),
                 called = self.webhooks.next(epoch), if is_ready => LoopEvent::Called(called),
+                Some(servers) = OptionFuture::from(self.counting.as_mut()), if is_ready => LoopEvent::Counted(servers),
                 () = async { sleep_until(polls_due.unwrap_or(wait_until)).await }, if polls_due.is_some() => LoopEvent::PollsDue,
                 () = sleep_until(wait_until) => LoopEvent::Due,
             };
@@ -376,6 +390,7 @@ impl EventLoop {
                     self.run_polls().await?;
                     self.expect_wait(Duration::ZERO);
                 }
+                LoopEvent::Counted(servers) => self.note_servers(servers)?,
                 LoopEvent::Due => {
                     self.component.driver.retain_responses(ConfirmWaiter::is_connected);
                     self.run_tasks().await?;
@@ -384,6 +399,15 @@ impl EventLoop {
                 }
             }
         }
+    }
+
+    fn note_servers(&mut self, servers: Option<usize>) -> Result<(), LoopExit> {
+        self.counting = None;
+        if servers == Some(0) {
+            let effects = self.component.instance.end_search()?;
+            self.component.take(effects);
+        }
+        Ok(())
     }
 
     /// Handles already queued commands in one batch. Under load, polling the broker and timers
@@ -574,8 +598,12 @@ impl EventLoop {
                     report_unsent(&mut self.component.driver, &status, self.component.clock.now());
                     self.publish_report();
                 }
+                Task::CountServers => {
+                    _ = self.counting.get_or_insert_with(|| self.component.connection.count_servers())
+                }
                 Task::Connect => self.component.connection.begin_attaching(),
                 Task::Disconnect => {
+                    self.counting = None;
                     let limit = self.component.driver.freeze_timeout(self.component.clock.now());
                     if let Some(link) = self.component.connection.take_link()
                         && timeout(limit, link.detach()).await.is_err()

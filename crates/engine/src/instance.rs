@@ -188,6 +188,11 @@ impl Instance {
         self.call(|store, replica| replica.dayfly_replica_log_check().call_doubt(store))
     }
 
+    /// Calls `shared-store.end-search`, because no peer is left to bootstrap from.
+    pub(crate) fn end_search(&mut self) -> Result<Effects, Lost> {
+        self.call(|store, replica| replica.dayfly_replica_shared_store().call_end_search(store))
+    }
+
     /// Calls `calls.allow` to set the hosts that webhooks may contact. Must precede [`Self::start`]
     /// or [`Self::unpack`].
     pub fn allow_calls(&mut self, hosts: &str) -> Result<(), CallError> {

@@ -204,8 +204,8 @@ impl Replica {
         };
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         let (name, incarnation) = (started.name, started.incarnation);
-        let started_instance =
-            drive::StartedInstance { runtime: runtime.clone(), instance, effects: started.effects, log_may_be_lost };
+        let (runtime, effects, expects_peer) = (runtime.clone(), started.effects, servers > Some(0));
+        let started_instance = drive::StartedInstance { runtime, instance, effects, log_may_be_lost, expects_peer };
         let has_store = options.stores();
         let mut drive = drive::EventLoop::new(receiver, started_instance, broker, attachment, link, options, short);
         drive.open_bucket().await.map_err(start_error)?;

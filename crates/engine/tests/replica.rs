@@ -8,7 +8,7 @@ use dayfly_engine::contract::{Config, Frame, Request, Response};
 use dayfly_engine::world::system_now_ms;
 use dayfly_engine::{
     Attachment, Broker, BrokerError, Bus, BusConfig, Cause, Confirm, DataDirectory, Ended, Faults, InvokeError, Lease,
-    Limits, Link, LinkEvent, LogReader, Phase, Replica, ReplicaOptions, Runtime, StartError, SystemWorld,
+    Limits, Link, LinkEvent, LogReader, Phase, Replica, ReplicaOptions, Runtime, SERVED_MS, StartError, SystemWorld,
 };
 use dayfly_test_support::poll::eventually;
 
@@ -189,6 +189,25 @@ async fn a_confirmed_write_reaches_every_replica() {
         assert!(replica.quiet(TIMEOUT).await);
     }
     assert!(a.report().unsettled == 0 && matches!(a.report().phase, Phase::Awake { .. }));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_replica_reads_the_log_if_its_peer_stops_before_responding() {
+    const LOG_BYTES: usize = 64 << 20;
+    let mut cluster = BusCluster::new();
+    cluster.bus = Bus::new(BusConfig { log_bytes: LOG_BYTES, ..BusConfig::default() });
+    cluster.options.config.log_bytes = LOG_BYTES as u64;
+    let a = cluster.start("a").await;
+    wait_for_body(&a, "/v1/status", r#""complete":true"#).await;
+    assert_eq!(increment(&a).await.status, 200);
+    // This replica counts its peers now, and asks them only once it is woken.
+    cluster.options.lease = Lease::Invoked { awake_ms: 600_000, quiet_ms: None };
+    let b = cluster.start("b").await;
+    a.kill();
+    a.ended().await;
+    // The wait for a reported peer is longer than the timeout.
+    const { assert!(SERVED_MS as u128 > TIMEOUT.as_millis()) };
+    wait_for_body(&b, VISITS, r#""value":1"#).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

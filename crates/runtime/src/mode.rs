@@ -1,6 +1,7 @@
 //! The settings in which a resident process differs from an instance that runs on demand.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use dayfly_amqp::session::{BrokerAddress, HINTS, LinkSettings};
 use dayfly_common::http::origin::OriginPolicy;
@@ -20,6 +21,8 @@ const ON_DEMAND_AWAKE_SECONDS: f64 = 3.0;
 const WAITING_MAX: usize = 8;
 /// How long an instance's first request waits for each step of the handshake.
 const SETUP_MS: u64 = 2_000;
+/// How often a bootstrapping replica checks that a peer can still serve it.
+pub const RECOUNT_EVERY: Duration = Duration::from_millis(200);
 
 pub fn new_driver<H: Host>(settings: &RuntimeSettings, clock: &Clock) -> Driver<H> {
     let mut driver = if settings.is_on_demand() {
@@ -33,6 +36,9 @@ pub fn new_driver<H: Host>(settings: &RuntimeSettings, clock: &Clock) -> Driver<
     } else {
         Driver::new(settings.policy(RESIDENT_AWAKE_SECONDS, clock), clock.now())
     };
+    if settings.shares_store() {
+        driver.recount_servers(RECOUNT_EVERY);
+    }
     if let Some(short) = settings.short {
         driver.shorten(short.policy(), clock.now());
     }

@@ -257,6 +257,7 @@ impl Parts {
                 let status = cx.status();
                 report_unsent(&mut cx.driver, &status, cx.clock.now());
             }
+            Task::CountServers => cx.link.remote().into_iter().for_each(|link| link.count_servers()),
             Task::Connect => cx.connect(),
             Task::Disconnect => cx.link.disconnect(&cx.clock),
             Task::Retire => {

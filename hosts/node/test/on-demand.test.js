@@ -95,6 +95,19 @@ test("an embedded replica starts without its broker only if it has stored state"
   assert.match(empty.host.take("stopped")[0], /cannot connect to the broker/);
 });
 
+test("an embedded replica reads the log if its only peer stops while it starts", () => {
+  // One of these moments lies between the count of the peers and the first request to them.
+  for (let delayMs = 0; delayMs < 30; delayMs++) {
+    const cluster = new VirtualCluster();
+    const peer = cluster.resident();
+    assert.equal(peer.send(COUNTER, INCREMENT).status, 200);
+    const joiner = cluster.resident();
+    cluster.run(delayMs);
+    peer.drop();
+    assert.equal(valueOf(joiner.send(COUNTER)), 1);
+  }
+});
+
 test("without the broker and the store, a read fails", () => {
   const cluster = withStoredCounter((it) => it.instance());
   const instance = cluster.instance();

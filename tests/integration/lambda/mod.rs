@@ -398,7 +398,7 @@ fn functions_that_are_frozen_most_of_the_time_converge() -> Result<()> {
     for round in 0..rounds {
         for (number, function) in functions.iter().enumerate() {
             let element = format!("{round}-{number}");
-            ensure!(function.post("/v1/data/gset/k", &json!({"add": [element]}))?.status == 200);
+            function.post("/v1/data/gset/k", &json!({"add": [element]}))?.value()?;
             function.post("/v1/data/pncounter/n", &json!({"increment": 1}))?.value()?;
         }
     }

@@ -36,6 +36,7 @@ impl<H: Host> Driver<H> {
                 self.short_due(now),
                 self.renew_at.map(|at| now.steady + at.saturating_sub(now.wall)),
                 self.poll_deadline(),
+                self.recount_due(),
             ]),
         }
     }

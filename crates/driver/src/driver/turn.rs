@@ -37,7 +37,7 @@ const ANNOUNCED: Duration = Duration::from_secs(5);
 type Step<H> = fn(&mut Driver<H>, Now) -> StepOutcome<H>;
 
 impl<H: Host> Driver<H> {
-    const STEPS: [Step<H>; 23] = [
+    const STEPS: [Step<H>; 24] = [
         Self::disconnect,
         Self::thaw,
         Self::connect,
@@ -58,6 +58,7 @@ impl<H: Host> Driver<H> {
         Self::expire_responses,
         Self::serve_passive_requests,
         Self::send_write_batch,
+        Self::count_servers,
         Self::read_log,
         Self::save,
         Self::renew_or_end,
@@ -336,6 +337,10 @@ impl<H: Host> Driver<H> {
             None => self.policy.prompt && self.group_commit.is_due(&self.responses, &self.frames, now.steady),
         };
         if is_due && !self.is_draining() { Once(Task::SendBurst) } else { Next }
+    }
+
+    fn count_servers(&mut self, now: Now) -> StepOutcome<H> {
+        if self.take_recount(now) { Once(Task::CountServers) } else { Next }
     }
 
     fn read_log(&mut self, _: Now) -> StepOutcome<H> {

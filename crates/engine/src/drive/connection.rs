@@ -207,6 +207,14 @@ impl ConnectionManager {
         }));
     }
 
+    /// Counts the peers that can serve a bootstrap.
+    pub(super) fn count_servers(&self) -> BoxFuture<'static, Option<usize>> {
+        let broker = Arc::clone(&self.broker);
+        // An unpolled future could hold the lock of a shared connection pool.
+        let count = tokio::spawn(async move { broker.servers().await });
+        Box::pin(async move { count.await.ok().flatten() })
+    }
+
     /// Handles the result of a connection attempt.
     fn finish_attaching(
         &mut self,

@@ -133,9 +133,8 @@ impl ModelNode {
             // call then takes no virtual time, and does not affect the hash that checks a run for
             // determinism.
             Task::Reconnected => return self.instance.as_mut().map_or(Ok(()), Instance::reconnected),
-            // This task warns the replica that the broker may have lost its log. The simulated
-            // broker never does, so there is nothing to do.
-            Task::DoubtLog => return Ok(()),
+            // The simulated broker never loses its log, and reports no peers to a new replica.
+            Task::DoubtLog | Task::CountServers => return Ok(()),
             Task::Connect => {
                 self.links += 1;
                 self.link = Some(self.links);

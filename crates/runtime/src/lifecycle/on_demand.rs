@@ -14,14 +14,10 @@ const SEND_MAX: Duration = Duration::from_secs(5);
 const WORK_MAX: Duration = Duration::from_secs(30);
 /// How often an idle replica checks whether that work has finished.
 const WORK_CHECK: Duration = Duration::from_millis(50);
-/// How often a bootstrapping replica checks that a peer can still serve it.
-const RECOUNT_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub struct OnDemandInstance {
     idle: Option<IdleTimer>,
-    /// When a bootstrapping replica next counts the peers that can serve it.
-    recount_at: Option<Duration>,
 }
 
 #[derive(Clone, Copy)]
@@ -34,12 +30,11 @@ struct IdleTimer {
 impl OnDemandInstance {
     /// `is_unused` is whether the replica is running without a request.
     pub fn due(&self, is_unused: bool) -> Option<Duration> {
-        self.idle.filter(|_| is_unused).map(|idle| idle.leaves_at).into_iter().chain(self.recount_at).min()
+        self.idle.filter(|_| is_unused).map(|idle| idle.leaves_at)
     }
 
     /// Begins to leave the cluster if the replica is idle, and returns whether it has.
     pub fn advance(&mut self, host: &mut Host, is_unused: bool) -> bool {
-        self.recount_servers(host);
         let now = host.cx.clock.now();
         let Some(idle) = self.idle.take_if(|idle| is_unused && idle.leaves_at <= now.steady) else { return false };
         let stays = now.steady < idle.at_latest && has_unfinished_work(host);
@@ -49,18 +44,6 @@ impl OnDemandInstance {
             host.cx.driver.leave(SEND_MAX, now);
         }
         !stays
-    }
-
-    /// Counts the peers that can serve the bootstrap again, since Spin drops them without notice.
-    fn recount_servers(&mut self, host: &mut Host) {
-        let now = host.cx.clock.steady();
-        let is_bootstrapping = host.is_serving() && host.cx.driver.is_linked() && !host.cx.driver.is_complete();
-        if !(is_bootstrapping && host.storage.is_enabled()) {
-            self.recount_at = None;
-        } else if *self.recount_at.get_or_insert(now + RECOUNT_EVERY) <= now {
-            self.recount_at = Some(now + RECOUNT_EVERY);
-            host.cx.link.remote().into_iter().for_each(|link| link.count_servers());
-        }
     }
 
     pub fn restart_idle_timer(&mut self, Host { cx, storage, .. }: &Host) {

@@ -70,6 +70,9 @@ impl Startup {
     pub fn note_connected(&mut self, host: &mut Host, servers: u32) {
         let cx = &mut host.cx;
         cx.state.phase = Phase::Loading;
+        if servers > 0 && cx.settings.shared.durability.log_bytes > 0 {
+            cx.driver.recount_servers(mode::RECOUNT_EVERY);
+        }
         let bootstrap_ms = match cx.link {
             // Connecting to a bucket has loaded the database.
             ClusterLink::Bucket(_) => return,
