@@ -12,7 +12,9 @@ import { scratchDirectory } from "./databases.js";
 
 const SERVER = fileURLToPath(new URL("../bin/serve.js", import.meta.url));
 
-const ENV = { PATH: process.env.PATH, DAYFLY_LISTEN: "127.0.0.1:0" };
+// Without its cache directory, the binary would compile the component at each start.
+const { PATH, HOME, XDG_CACHE_HOME } = process.env;
+const ENV = { PATH, HOME, XDG_CACHE_HOME, DAYFLY_LISTEN: "127.0.0.1:0" };
 const PACKAGE = [process.execPath, [SERVER]];
 const BINARY = [process.env.DAYFLY, ["up", "--json"]];
 
