@@ -59,6 +59,8 @@ pub enum ClientSuite {
     Runtimes,
     /// hosts/node/workers, in Cloudflare's runtime
     Workers,
+    /// hosts/node/test/workers/memory.js: full stores in one isolate
+    Memory,
     /// examples/workers, in Cloudflare's Vitest integration
     Vitest,
     /// clients/python
@@ -104,6 +106,7 @@ impl ClientSuite {
             Self::Embedded => embedded_tests(workspace)?,
             Self::Runtimes => runtime_tests(workspace)?,
             Self::Workers => npm::script(workspace, embedded::DIRECTORY, "test:workers"),
+            Self::Memory => npm::script(workspace, embedded::DIRECTORY, "test:memory"),
             Self::Vitest => vitest_tests(workspace)?,
             Self::Python => pytest(workspace, &["-k", filter])?,
             Self::Gateway => pytest(workspace, &["-k", filter, "-p", "no:cacheprovider", "../../tests/api"])?,

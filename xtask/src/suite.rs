@@ -172,6 +172,7 @@ impl<'a> Suite<'a> {
             println!("\n== not run at this level");
             if is_whole {
                 println!("packages, installation, templates, Schemathesis, the current RabbitMQ, other systems");
+                println!("other JavaScript runtimes, Vitest, the memory of a Worker, a three-node outage");
             }
             report.deferred.iter().for_each(|name| println!("{name}"));
         }

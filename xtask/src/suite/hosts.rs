@@ -28,8 +28,14 @@ use crate::{
 };
 
 /// The client suites that run only with `--all`.
-const NIGHTLY_SUITES: [ClientSuite; 5] =
-    [ClientSuite::Runtimes, ClientSuite::Vitest, ClientSuite::OnlyNode, ClientSuite::Outage, ClientSuite::Schemathesis];
+const NIGHTLY_SUITES: [ClientSuite; 6] = [
+    ClientSuite::Runtimes,
+    ClientSuite::Memory,
+    ClientSuite::Vitest,
+    ClientSuite::OnlyNode,
+    ClientSuite::Outage,
+    ClientSuite::Schemathesis,
+];
 
 pub(super) struct OtherHosts<'a> {
     workspace: &'a Workspace,

@@ -27,10 +27,11 @@ pub(super) enum Need {
 
 /// The needs of each job, by the start of its label. The first match applies, and a job without
 /// one needs nothing.
-const NEEDS: [(&str, &[Need]); 34] = [
+const NEEDS: [(&str, &[Need]); 35] = [
     ("broker-tests", &[Program]),
     ("clients-alerts", &[]),
     ("clients-embedded", &[Broker, Program, Embedded]),
+    ("clients-memory", &[ShippedComponent, Embedded]),
     ("clients-onlynode", &[Embedded]),
     ("clients-outage", &[BrokerNodes, Program]),
     ("clients-runtimes", &[Broker, Program, Embedded]),

@@ -146,6 +146,8 @@ const actions = {
     return (await db.fetch(new Request(url, init))).status;
   },
   wasmBytes() {
+    // A released instance can survive one collection.
+    globalThis.gc();
     globalThis.gc();
     return memories.reduce((sum, memory) => sum + (memory.deref()?.buffer.byteLength ?? 0), 0);
   },

@@ -29,8 +29,9 @@ async function assertFits(t, deployment, work) {
     if (now.wasm + now.script > peak.wasm + peak.script) peak = now;
   }
   await working;
-  t.diagnostic(`at most ${peak.wasm} bytes of WebAssembly and ${peak.script} of JavaScript`);
-  assert.ok(peak.wasm + peak.script < BYTES_MAX);
+  const usage = `at most ${peak.wasm} bytes of WebAssembly and ${peak.script} of JavaScript`;
+  t.diagnostic(usage);
+  assert.ok(peak.wasm + peak.script < BYTES_MAX, usage);
 }
 
 /**
