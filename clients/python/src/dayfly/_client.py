@@ -6,6 +6,7 @@ import copy
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 import httpx
@@ -146,7 +147,7 @@ class _Database(Handles[M]):
     ) -> StreamPlan[tuple[str, str]]:
         """Yields the name and type of each key with this prefix."""
         request = _listing(prefix, None, "/v1/keys", limit=page_size)
-        return self._pages(fresh, request, "keys", lambda key: (key["key"], key["type"]))
+        return self._pages(fresh, request, "keys", itemgetter("key", "type"))
 
     @stream
     def key_details(self, prefix: str = "", *, page_size: int = 100, fresh: Fresh | None = None) -> StreamPlan[KeyInfo]:
@@ -288,8 +289,7 @@ class _Database(Handles[M]):
     def _pages(self, fresh: Fresh | None, request: Request, name: str, convert: Callable[[Any], T]) -> StreamPlan[T]:
         while True:
             body = yield from self._list(fresh, request)
-            for entry in body[name]:
-                yield Emit(convert(entry))
+            yield Emit(map(convert, body[name]))
             if not body.get("next"):
                 return
             request.query = {**request.query, "after": body["next"]}

@@ -23,7 +23,7 @@ from ._pools import Pool, Pools
 
 
 def _emit_result(plan: Plan[T]) -> StreamPlan[T]:
-    yield Emit((yield from plan))
+    yield Emit([(yield from plan)])
 
 
 def _capture(plan: Plan[T]) -> Plan[T | Exception]:
@@ -65,7 +65,9 @@ class Blocking(_Driver):
     def iterate(self, plan: StreamPlan[T]) -> Generator[T, None, None]:
         with closing(self._steps(plan)) as steps:
             # A thread makes one call at a time, so it has its turn at once, and is sent alone.
-            yield from (step.value for step in steps if isinstance(step, Emit))
+            for step in steps:
+                if isinstance(step, Emit):
+                    yield from step.values
 
     def _gather(self, calls: Sequence[GatheredCall]) -> list[object]:
         """Advances each call whose turn has come to its next request, and sends those together."""
@@ -80,7 +82,7 @@ class Blocking(_Driver):
             while outcomes:
                 for index, outcome in outcomes.items():
                     match step := runs[index].send(outcome):
-                        case Emit(value):
+                        case Emit([value]):
                             results[index] = value
                             queue.order.leave(queue.tickets[index])
                         case Turn():
@@ -177,7 +179,8 @@ class Asyncio(_Driver):
                 if isinstance(effect, Emit):
                     # The caller may make other calls before it asks for the next value.
                     place.leave()
-                    yield effect.value
+                    for item in effect.values:
+                        yield item
                     continue
                 try:
                     match effect:

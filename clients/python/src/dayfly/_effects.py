@@ -4,7 +4,7 @@ A plan is a generator that yields effects. A driver performs each, and sends bac
 """
 
 import inspect
-from collections.abc import Awaitable, Callable, Generator, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, TypeAlias, TypeVar
 
@@ -55,9 +55,9 @@ class Resolve:
 
 @dataclass
 class Emit(Generic[T]):
-    """Yields a value to the caller."""
+    """Yields values to the caller."""
 
-    value: T
+    values: Iterable[T]
 
 
 Effect: TypeAlias = Acquire | Awaitable[Any] | Sleep | Spawn | Gather | GroupedCall | Turn | Resolve

@@ -217,7 +217,7 @@ class Collection(Handle[M, V]):
         while True:
             page = self._page((yield from self._ask(fresh, limit=limit, after=after)))
             if page.value:
-                yield Emit(page.value)
+                yield Emit([page.value])
             if not (after := page.next):
                 return
 
