@@ -7,7 +7,7 @@ import { bindMethods } from "../base/bind.js";
 /** The server rejects session tokens with more writers than this. */
 const WRITERS_MAX = 16;
 export const EMPTY_TOKEN = "01";
-const ENTRIES = /(.{32})(fb.{4}|fc.{8}|fd.{16}|[^f].|f[\da])/gy;
+const ENTRY = /(.{32})(fb.{4}|fc.{8}|fd.{16}|[^f].|f[\da])/y;
 
 /** Tracks a client's writes. A replica must have applied them before it serves that client. */
 export class Session {
@@ -70,16 +70,19 @@ export class Session {
     }
     if (token === "") return;
     const writers = decode(token);
-    this.#encoded = "";
     this.opaque = writers ? "" : token;
+    let isWhole = writers !== undefined;
     for (const [id, number] of writers ?? []) {
       const before = this.#writers.get(id) ?? 0n;
       this.#writers.delete(id);
       this.#writers.set(id, number > before ? number : before);
       if (number > before) this.#replicas.delete(id);
       if (number >= before && replica) this.#replicas.set(id, replica);
+      isWhole &&= number >= before;
     }
-    for (const id of [...this.#writers.keys()].slice(0, -WRITERS_MAX)) this.#forget(id);
+    // A replica's token usually includes the one that it received, and saves encoding the next.
+    this.#encoded = isWhole && writers?.size === this.#writers.size ? token : "";
+    for (const id of this.#writers.keys()) if (this.#writers.size > WRITERS_MAX) this.#forget(id);
     this.#joined = replica ? token : "";
   }
 
@@ -113,21 +116,29 @@ export class Session {
 function decode(/** @type {string} */ token) {
   if (!/^01[\da-f]*$/.test(token)) return undefined;
   const writers = new Map();
-  for (const [, id, number] of token.slice(2).matchAll(ENTRIES)) {
-    writers.set(id, BigInt(`0x${reverseBytes(number.slice(2) || number)}`));
+  let previous = "";
+  for (ENTRY.lastIndex = 2; ENTRY.lastIndex < token.length;) {
+    const [, id, text] = ENTRY.exec(token) ?? [];
+    if (id === undefined || id <= previous || writers.size === WRITERS_MAX) return undefined;
+    const number = BigInt(`0x${reverseBytes(text.slice(2) || text)}`);
+    if (number === 0n || encodeNumber(number) !== text) return undefined;
+    writers.set((previous = id), number);
   }
-  const valid = writers.size <= WRITERS_MAX && ![...writers.values()].includes(0n) && encode(writers) === token;
-  return valid ? writers : undefined;
+  return writers;
 }
 
 function encode(/** @type {Iterable<[string, bigint]>} */ writers) {
-  const entries = [...writers].map(([id, n]) => {
-    const [mark, digits] = n <= 250 ? ["", 2] : n < 2 ** 16 ? ["fb", 4] : n < 2 ** 32 ? ["fc", 8] : ["fd", 16];
-    return id + mark + reverseBytes(n.toString(16).padStart(digits, "0"));
-  });
+  const entries = [...writers].map(([id, number]) => id + encodeNumber(number));
   return `01${entries.sort().join("")}`;
 }
 
+function encodeNumber(/** @type {bigint} */ n) {
+  const [mark, digits] = n <= 250 ? ["", 2] : n < 2 ** 16 ? ["fb", 4] : n < 2 ** 32 ? ["fc", 8] : ["fd", 16];
+  return mark + reverseBytes(n.toString(16).padStart(digits, "0"));
+}
+
 function reverseBytes(/** @type {string} */ hex) {
-  return (hex.match(/../g) ?? []).reverse().join("");
+  let reversed = "";
+  for (let at = 0; at < hex.length; at += 2) reversed = hex.slice(at, at + 2) + reversed;
+  return reversed;
 }
