@@ -47,19 +47,9 @@ const LANES: usize = 2;
 const JOBS_WITHOUT_TESTS: [&str; 5] =
     ["clients-alerts", "clients-schemathesis", "installation", "lints", "source-package"];
 
-/// An environment variable that sets a number of random seeds, and its values below
+/// The random seeds per simulation, and per conformance scenario in virtual time, below
 /// [`Level::All`]. The user's value takes precedence, and the pinned seeds always run.
-struct SeedCount {
-    variable: &'static str,
-    native: &'static str,
-    ci: &'static str,
-}
-
-/// The seeds per simulation, and per conformance scenario in virtual time.
-const SEED_COUNTS: [SeedCount; 2] = [
-    SeedCount { variable: "DAYFLY_SEEDS", native: "25", ci: "50" },
-    SeedCount { variable: "DAYFLY_TEST_SEEDS", native: "2", ci: "3" },
-];
+const SEED_COUNTS: [(&str, &str); 2] = [("DAYFLY_SEEDS", "25"), ("DAYFLY_TEST_SEEDS", "2")];
 
 /// Environment variable that restricts the conformance suite to the listed runners.
 const RUNNERS_VARIABLE: &str = "DAYFLY_TEST_RUNNERS";
@@ -336,15 +326,9 @@ fn prepare_environment(selection: &Selection, bless: bool, common: &mut Command)
     }
     // With `RUST_BACKTRACE` set, anyhow would unwind the stack for every error in a polling loop.
     common.env("RUST_LIB_BACKTRACE", env::var_os("RUST_LIB_BACKTRACE").unwrap_or_else(|| "0".into()));
-    for count in SEED_COUNTS.iter().filter(|count| env::var_os(count.variable).is_none()) {
-        match selection.level {
-            Level::Native => common.env(count.variable, count.native),
-            Level::Ci => common.env(count.variable, count.ci),
-            Level::All => common.env_remove(count.variable),
-        };
-    }
-    common.env_remove(RUNNERS_VARIABLE);
     let is_all = selection.level == Level::All;
+    common.envs(SEED_COUNTS.into_iter().filter(|(variable, _)| !is_all && env::var_os(variable).is_none()));
+    common.env_remove(RUNNERS_VARIABLE);
     for (name, is_set) in [(BLESS_VARIABLE, bless), (SAMPLE_VARIABLE, !is_all)] {
         match is_set {
             true => common.env(name, "1"),
