@@ -24,8 +24,10 @@ use crate::native::too_slow;
 /// Time added to a scenario's convergence timeout, since serverless replicas must be invoked and
 /// then frozen again.
 const EXTRA_SETTLE_TIME: Duration = Duration::from_secs(60);
-/// How long each serverless replica is kept running per convergence check, in seconds.
+/// How long each serverless replica is kept running per convergence check, in seconds. On a busy
+/// machine it freezes before it has reported its digest, so each further check takes twice as long.
 const WAKE_SECONDS: f64 = 1.0;
+const WAKE_SECONDS_MAX: f64 = 8.0;
 /// How long the existing serverless replicas are kept running when a new one starts, in seconds.
 const OVERLAP_SECONDS: f64 = 2.0;
 
@@ -183,8 +185,13 @@ impl FunctionStage {
         }
         let function = self.launcher.start(&settings)?;
         let status = TestRequest { method: "GET".into(), path: "/v1/status".into(), ..TestRequest::default() };
-        let response = function.request(&status)?;
-        let name = response.header("dayfly-replica").context("a replica without name")?.to_owned();
+        let mut response = function.request(&status)?;
+        // On a busy machine, the first connection to the broker can time out.
+        if response.status == 503 {
+            response = function.request(&status)?;
+        }
+        let no_name = || format!("no replica has responded: {}", String::from_utf8_lossy(&response.body));
+        let name = response.header("dayfly-replica").with_context(no_name)?.to_owned();
         function.await_bootstrap()?;
         self.replicas.push(ServerlessReplica {
             label: start.label.clone(),
@@ -202,11 +209,11 @@ impl FunctionStage {
 
     /// Invokes all serverless replicas at the same time, so that they can exchange frames. Returns
     /// their statuses.
-    fn wake_all(&self) -> Result<Vec<Value>> {
+    fn wake_all(&self, seconds: f64) -> Result<Vec<Value>> {
         let awake =
             self.replicas.iter().filter(|replica| !replica.is_frozen).filter_map(|replica| replica.function.as_ref());
         thread::scope(|scope| {
-            let woken: Vec<_> = awake.map(|function| scope.spawn(|| function.wake(WAKE_SECONDS))).collect();
+            let woken: Vec<_> = awake.map(|function| scope.spawn(move || function.wake(seconds))).collect();
             woken.into_iter().map(|woken| woken.join().expect("waking does not panic")).collect()
         })
     }
@@ -253,17 +260,23 @@ impl TestBackend for FunctionStage {
 
     fn settle(&mut self, within_ms: u64, _quiet: bool) -> Result<Vec<Vec<String>>> {
         let until = Instant::now() + Duration::from_millis(within_ms) + EXTRA_SETTLE_TIME;
+        let mut seconds = WAKE_SECONDS;
         loop {
             // Comparing digests is enough: each serverless replica drains its inbox before it
             // reports its digest, and the frames that it sent before its last freeze have already
             // reached the broker.
-            let responses = self.wake_all()?;
+            let responses = self.wake_all(seconds)?;
             if responses.iter().all(|response| response["complete"] == true && response["root"] == responses[0]["root"])
             {
                 return Ok(vec![self.awake()]);
             }
             ensure!(Instant::now() < until, "not settled: {responses:?}");
+            seconds = (2.0 * seconds).min(WAKE_SECONDS_MAX);
         }
+    }
+
+    fn has_hidden_replicas(&self) -> bool {
+        self.replicas.iter().filter_map(|replica| replica.function.as_ref()).any(|it| it.has_many_replicas())
     }
 
     fn awake(&self) -> Vec<String> {

@@ -41,6 +41,12 @@ pub trait TestBackend {
     /// Returns the labels of all replicas that were ever started.
     fn labels(&self) -> Vec<String>;
 
+    /// Returns whether one label stands for several replicas, of which [`Self::settle`] compares
+    /// only one.
+    fn has_hidden_replicas(&self) -> bool {
+        false
+    }
+
     /// Returns whether the cluster is paused between calls, so that any state change can be
     /// attributed to a specific request.
     fn is_paused_between_calls(&self) -> bool {

@@ -231,7 +231,19 @@ impl ScenarioExecutor {
     }
 
     fn settle(&mut self, settle: &Settle) -> Result<()> {
-        for group in self.backend.settle(settle.within_ms, settle.quiet)? {
+        let groups = self.backend.settle(settle.within_ms, settle.quiet)?;
+        match self.compare_contents(groups) {
+            // A read may have reached a replica that still lagged behind those that have settled.
+            Err(_) if self.backend.has_hidden_replicas() => {
+                let groups = self.backend.settle(settle.within_ms, settle.quiet)?;
+                self.compare_contents(groups)
+            }
+            compared => compared,
+        }
+    }
+
+    fn compare_contents(&mut self, groups: Vec<Vec<String>>) -> Result<()> {
+        for group in groups {
             let mut contents: Option<(String, BTreeMap<String, Value>)> = None;
             for label in group {
                 let Some(here) = self.contents(&label)? else { break };
@@ -239,7 +251,8 @@ impl ScenarioExecutor {
                 if *there != here {
                     let differs = |key: &&String| there.get(*key) != here.get(*key);
                     let key = there.keys().chain(here.keys()).find(differs);
-                    bail!("{first} and {label} have equal state digests but differ at {key:?}");
+                    let values = key.map(|key| [there.get(key), here.get(key)]);
+                    bail!("{first} and {label} have equal state digests but differ at {key:?}: {values:?}");
                 }
             }
         }
