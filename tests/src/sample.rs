@@ -7,8 +7,8 @@ use dayfly_conformance::scenario::ConformanceScenario;
 pub const VARIABLE: &str = "DAYFLY_TEST_SAMPLE";
 
 /// Each sampled runner, and the runner with the same host logic that runs every scenario.
-pub const SAMPLED: [(&str, &str); 4] =
-    [("program", "native"), ("node", "native"), ("layer", "lambda"), ("embedded", "spin")];
+pub const SAMPLED: [(&str, &str); 5] =
+    [("program", "native"), ("node", "native"), ("lambda", "native"), ("layer", "native"), ("embedded", "spin")];
 
 /// A sample has one in this many of the remaining scenarios.
 const STRIDE: usize = 8;
