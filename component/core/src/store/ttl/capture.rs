@@ -63,7 +63,16 @@ impl Ttls {
     fn lists(&self, store: &Store, born: Timestamp, value: &TimedValue) -> bool {
         let totals = counter_of(store, value).map(|cell| Listed::totals(cell, value.dot.writer));
         let covers = self.covers_of(value.dot).chain(totals.into_iter().flat_map(|name| self.covers_listing(name)));
-        covers.chain(self.covers_of_generation(value)).any(|entry| entry.cover.time == born)
+        let mut covers = covers.chain(self.covers_of_generation(value));
+        covers.any(|entry| entry.cover.time == born) || self.lists_earlier_total(born, value)
+    }
+
+    /// An increment that races with a counter's first TTL replaces the total that the TTL lists.
+    fn lists_earlier_total(&self, born: Timestamp, value: &TimedValue) -> bool {
+        let is_earlier = |total: Dot| total.writer == value.dot.writer && total < value.dot;
+        let mut covers = self.covers.iter().map(|entry| &entry.cover).filter(|cover| cover.time == born);
+        self.leaf.is_counter()
+            && covers.any(|cover| cell_generation_of(cover) == value.cell_generation && cover.values().any(is_earlier))
     }
 
     /// Returns the entry with which a request began a generation, if what it was set on remains. A
@@ -85,10 +94,7 @@ impl Ttls {
         let mut values = cover.values();
         if self.leaf.is_counter() {
             // A total lives on in its writer's later totals, until a deletion.
-            let cell = match cover.listed.first() {
-                Some(Listed::Generation(start)) => cell.in_generation(start.0),
-                _ => cell.in_generation(0),
-            };
+            let cell = cell.in_generation(cell_generation_of(cover));
             values.any(|total| total.seq.0 > store.deleted_up_to(&cell, total.writer))
         } else if self.is_key {
             let has_value = self.visible().any(|value| value.was_put_in(cover.time));
@@ -129,6 +135,14 @@ impl Ttls {
             !self.values.iter().any(|value| value.was_put_in(span.born))
                 && self.founder(store, cell, span.born).is_none()
         })
+    }
+}
+
+/// Returns the generation of the counter cell whose totals `cover` lists.
+fn cell_generation_of(cover: &Cover) -> u64 {
+    match cover.listed.first() {
+        Some(Listed::Generation(start)) => start.0,
+        _ => 0,
     }
 }
 

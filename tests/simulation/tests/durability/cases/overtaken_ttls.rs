@@ -94,3 +94,21 @@ fn first_ttl_of_an_expired_value_does_not_capture_the_next_one() {
     pair.run(60_000);
     assert_eq!(pair.read_both("gcounter"), [8, 8]);
 }
+
+#[test]
+fn first_ttl_does_not_capture_a_new_value_once_the_successor_of_its_total_has_expired() {
+    let mut pair = Pair::new();
+    let (writer, other) = (pair.active, pair.other);
+    pair.write(writer, "gcounter", &[json!({"increment": 1})]);
+    pair.cluster.disconnect(other);
+    pair.write(other, "gcounter", &[expire(15)]);
+    pair.write(writer, "gcounter", &[json!({"increment": 2})]);
+    pair.write(writer, "gcounter", &[expire(10)]);
+    pair.cluster.reconnect(other);
+    pair.run(12_000);
+    assert_eq!(pair.read_both("gcounter"), [Value::Null, Value::Null]);
+    pair.write(writer, "gcounter", &[json!({"increment": 64})]);
+    // The longer TTL passes before the expired total is collected.
+    pair.run(5_000);
+    assert_eq!(pair.read_both("gcounter"), [64, 64]);
+}
