@@ -67,13 +67,21 @@ impl ItemChecker<'_> {
         let may_restart = event.deadline.is_some() && states.may_be_expired.intersects(self.item.writes);
         let started = (self.same_starts(event) | this).filter(|_| (may_start && records_start) || may_restart);
         let roots = continued.flat_map(|ttl| EventSet::of(self.placement(ttl).root));
-        let root = roots.only().filter(|_| !may_start).unwrap_or(index);
+        let may_leave = may_start || (may_restart && self.values_in(continued).intersects(states.may_be_expired));
+        let root = roots.only().filter(|_| !may_leave).unwrap_or(index);
         let generations = self.generations_of(if event.deadline.is_some() { continued } else { current }) | started;
         let mut placement = Placement { shown, own, generations, root, ..Placement::default() };
         if event.deadline.is_some() && own.has(index) {
             self.add_cover(event, &fates, &mut placement);
         }
         placement
+    }
+
+    /// Returns the values that the covers in the generations of `ttls` may list.
+    fn values_in(&self, ttls: EventSet) -> EventSet {
+        let generations = self.generations_of(ttls);
+        let members = self.known.may.filter(|it| self.placement(it).generations.intersects(generations));
+        members.flat_map(|it| self.placement(it).listed_values.may)
     }
 
     /// Returns the generations that may record the same start as one that `event` starts (rule 1).
