@@ -69,10 +69,8 @@ impl Ttls {
 
     /// An increment that races with a counter's first TTL replaces the total that the TTL lists.
     fn lists_earlier_total(&self, born: Timestamp, value: &TimedValue) -> bool {
-        let is_earlier = |total: Dot| total.writer == value.dot.writer && total < value.dot;
-        let mut covers = self.covers.iter().map(|entry| &entry.cover).filter(|cover| cover.time == born);
-        self.leaf.is_counter()
-            && covers.any(|cover| cell_generation_of(cover) == value.cell_generation && cover.values().any(is_earlier))
+        let is_of_cell = |cover: &Cover| cover.time == born && cell_generation_of(cover) == value.cell_generation;
+        self.leaf.is_counter() && self.covers_before(value.dot).any(|entry| is_of_cell(&entry.cover))
     }
 
     /// Returns the entry with which a request began a generation, if what it was set on remains. A

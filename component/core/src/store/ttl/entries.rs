@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::ops::RangeInclusive;
 
 use super::{Ttls, earlier};
-use crate::ids::dot::Dot;
+use crate::ids::dot::{Dot, Seq};
 use crate::ids::intervals::DotSet;
 use crate::store::Store;
 use crate::time::Timestamp;
@@ -161,6 +161,13 @@ impl Ttls {
                 || self.own_deadline(dot).is_none_or(|own| *listed <= own.dot)
         };
         candidates.filter(stands_for_it).map(|(_, entry)| entry)
+    }
+
+    /// Iterates over the covers that list an earlier value of the writer of `dot`.
+    pub(super) fn covers_before(&self, dot: Dot) -> impl Iterator<Item = &CoverEntry> {
+        let listings = self.listings_from(Listed::Value(Dot { seq: Seq(0), ..dot }));
+        let earlier = listings.take_while(move |(listed, _)| listed.value().is_some_and(|it| it < dot));
+        earlier.map(|(_, entry)| entry)
     }
 
     /// Iterates over the covers that list exactly `name`.
