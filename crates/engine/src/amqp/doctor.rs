@@ -17,7 +17,6 @@ use tokio::time::timeout;
 use super::AmqpConfig;
 use super::endpoint::Endpoint;
 use super::error::{BrokerContext, describe, existing_number, is_node_down, is_type_mismatch};
-use super::greeting;
 use super::pool::{BlockedMonitor, until_blocked};
 use super::rehearsal::rehearse;
 use super::topology::{bind, declare, declare_passive, table, try_declare};
@@ -130,7 +129,7 @@ pub async fn inspect_with_inboxes(
     replicas: &[String],
 ) -> Result<(Inspection, FiniteLimits), BrokerError> {
     let endpoint = Endpoint::new(config)?;
-    let greeting = greeting::read(&endpoint).await?;
+    let greeting = endpoint.greeting().await?;
     let connection = endpoint.connect().await?;
     // Check that a second connection is allowed, since a replica publishes and consumes on separate
     // ones.

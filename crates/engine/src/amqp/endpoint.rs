@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::AmqpConfig;
 use super::error;
+use super::greeting::{self, Greeting};
 use crate::broker::BrokerError;
 
 /// lapin fills two buffers of 32 AMQP frames for each connection, or 8 MiB with RabbitMQ's default.
@@ -125,6 +126,10 @@ impl Endpoint {
         self.on_any_node(|node| self.connect_to(node)).await.map(|(connection, _)| connection)
     }
 
+    pub(super) async fn greeting(&self) -> Result<Greeting, BrokerError> {
+        self.on_any_node(|node| greeting::read(&node.uri, &node.address, self.tls())).await.map(|(found, _)| found)
+    }
+
     /// Runs `attempt` for one node after another until it succeeds, and returns that node's index
     /// too. If all fail, a rejection is reported in preference to an unreachable node.
     pub(super) async fn on_any_node<'a, T, F: Future<Output = Result<T, BrokerError>>>(
@@ -168,9 +173,16 @@ impl Endpoint {
             BrokerError::Refused(format!("no async runtime is available: {}", error::describe(&error)))
         })?;
         let NodeAddress { uri, address } = node;
-        Connection::connect_uri_with_config(uri.clone(), properties, self.tls(), runtime).await.map_err(|error| {
-            error::connect_error(&error, address, &uri.authority.userinfo.username, &uri.vhost, node.is_tls())
-        })
+        let error = match Connection::connect_uri_with_config(uri.clone(), properties, self.tls(), runtime).await {
+            Ok(connection) => return Ok(connection),
+            Err(error) => error,
+        };
+        // If lapin's I/O thread fails before the login has begun, lapin reports only that the
+        // connection is closed. A second socket then shows the cause.
+        if error::is_closed(&error) {
+            greeting::read(uri, address, self.tls()).await?;
+        }
+        Err(error::connect_error(&error, address, &uri.authority.userinfo.username, &uri.vhost, node.is_tls()))
     }
 }
 

@@ -83,6 +83,11 @@ pub(super) fn is_node_down(error: &Error) -> bool {
     broker_reply(error).is_some_and(|(code, text)| dayfly_amqp::is_of_node_down(code, text))
 }
 
+/// Returns whether the error only means that an earlier one has closed the channel or connection.
+pub(super) fn is_closed(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::InvalidChannelState(..) | ErrorKind::InvalidConnectionState(_))
+}
+
 /// Converts the error of a connection attempt.
 pub(super) fn connect_error(error: &Error, address: &str, user: &str, vhost: &str, tls: bool) -> BrokerError {
     match error.kind() {
@@ -140,9 +145,7 @@ pub(super) fn describe(error: &Error) -> String {
         ErrorKind::IOError(error) => error.to_string(),
         ErrorKind::ProtocolError(protocol) => protocol.get_message().to_string(),
         ErrorKind::MissingHeartbeatError => "the broker missed its heartbeats".to_owned(),
-        ErrorKind::InvalidChannelState(..) | ErrorKind::InvalidConnectionState(_) => {
-            "the channel or connection is closed".to_owned()
-        }
+        _ if is_closed(error) => "the channel or connection is closed".to_owned(),
         _ => error.to_string(),
     }
 }

@@ -7,10 +7,10 @@ use amq_protocol::frame::{AMQPFrame, ProtocolVersion, WriteContext, gen_frame, p
 use amq_protocol::protocol::{AMQPClass, connection};
 use dayfly_amqp::DeliveryLimit;
 use futures_util::{AsyncReadExt, AsyncWriteExt};
-use lapin::tcp::AMQPUriTcpExt;
+use lapin::tcp::{AMQPUriTcpExt, OwnedTLSConfig};
 use lapin::types::{AMQPValue, FieldTable};
+use lapin::uri::{AMQPScheme, AMQPUri};
 
-use super::endpoint::{Endpoint, NodeAddress};
 use super::error;
 use crate::broker::BrokerError;
 
@@ -30,16 +30,12 @@ impl Greeting {
     }
 }
 
-pub(super) async fn read(endpoint: &Endpoint) -> Result<Greeting, BrokerError> {
-    endpoint.on_any_node(|node| handshake(endpoint, node)).await.map(|(greeting, _)| greeting)
-}
-
-async fn handshake(endpoint: &Endpoint, node: &NodeAddress) -> Result<Greeting, BrokerError> {
-    let on_socket = |error| error::socket_error(&error, &node.address, node.is_tls());
+/// Reads the greeting of the node at `uri`. `address` names it in errors.
+pub(super) async fn read(uri: &AMQPUri, address: &str, tls: OwnedTLSConfig) -> Result<Greeting, BrokerError> {
+    let on_socket = |error| error::socket_error(&error, address, uri.scheme == AMQPScheme::AMQPS);
     let runtime = lapin::runtime::default_runtime()
         .map_err(|error| BrokerError::Refused(format!("no async runtime is available: {}", error::describe(&error))))?;
-    let tls = endpoint.tls();
-    let stream = node.uri.connect_with_config_async(tls.as_ref(), &runtime).await;
+    let stream = uri.connect_with_config_async(tls.as_ref(), &runtime).await;
     let mut stream = stream.map_err(on_socket)?;
     let header = AMQPFrame::ProtocolHeader(ProtocolVersion::amqp_0_9_1());
     let (hello, _) = gen_frame(&header)(WriteContext::from(Vec::new()))
@@ -65,7 +61,7 @@ async fn handshake(endpoint: &Endpoint, node: &NodeAddress) -> Result<Greeting, 
             Ok(_) | Err(_) => break,
         }
     }
-    Err(error::no_amqp(&node.address))
+    Err(error::no_amqp(address))
 }
 
 fn text_of(properties: &FieldTable, key: &str) -> String {

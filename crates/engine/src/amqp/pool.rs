@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::endpoint::Endpoint;
 use super::error::BrokerContext;
-use super::{LINKS_MAX, greeting};
+use super::LINKS_MAX;
 use crate::broker::{BrokerError, PROBE_MAX};
 
 /// A set of broker connections that are all used for publishing or all for consuming.
@@ -213,7 +213,7 @@ impl ConnectionHandle {
     /// Returns the delivery limit that means "unlimited" on this broker. The first call opens a
     /// second socket to read the broker's version, which lapin does not expose.
     pub(super) async fn unlimited(&self, endpoint: &Endpoint) -> Result<DeliveryLimit, BrokerError> {
-        let read = async || greeting::read(endpoint).await.map(|greeting| greeting.unlimited());
+        let read = async || endpoint.greeting().await.map(|greeting| greeting.unlimited());
         self.shared.unlimited.get_or_try_init(read).await.copied()
     }
 

@@ -149,10 +149,13 @@ async fn non_amqp_server_is_reported() {
             open.push(stream);
         }
     });
-    assert_connection_fails(config_for(format!("amqp://u:s3cret@{address}/")), |error| {
-        assert!(error.to_string().contains("does not speak AMQP"), "{error}");
-    })
-    .await;
+    // The error depends on a race between lapin's threads.
+    for _ in 0..200 {
+        assert_connection_fails(config_for(format!("amqp://u:s3cret@{address}/")), |error| {
+            assert!(error.to_string().contains("does not speak AMQP"), "{error}");
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
