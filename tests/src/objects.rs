@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use dayfly_engine::broker::BoxFuture;
-use dayfly_engine::{CheckpointError, Objects};
+use dayfly_engine::{ObjectFailure, Objects};
 
 /// An in-memory object store in which every request succeeds immediately.
 #[derive(Default)]
@@ -49,7 +49,7 @@ impl MemoryObjects {
     fn request<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut MemoryObjectsState) -> T,
-    ) -> BoxFuture<'_, Result<T, CheckpointError>> {
+    ) -> BoxFuture<'_, Result<T, ObjectFailure>> {
         Box::pin(std::future::ready(Ok(work(&mut self.state()))))
     }
 }
@@ -61,21 +61,21 @@ impl fmt::Display for MemoryObjects {
 }
 
 impl Objects for MemoryObjects {
-    fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, CheckpointError>> {
+    fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, ObjectFailure>> {
         self.request(|state| {
             state.traffic.lists += 1;
             state.objects.iter().map(|(key, body)| (key.clone(), body.len())).collect()
         })
     }
 
-    fn get(&self, key: String, _: usize) -> BoxFuture<'_, Result<Option<Bytes>, CheckpointError>> {
+    fn get(&self, key: String, _: usize) -> BoxFuture<'_, Result<Option<Bytes>, ObjectFailure>> {
         self.request(|state| {
             state.traffic.gets += 1;
             state.objects.get(&key).cloned()
         })
     }
 
-    fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), CheckpointError>> {
+    fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), ObjectFailure>> {
         self.request(|state| {
             state.traffic.puts += 1;
             state.traffic.uploaded_bytes += body.len() as u64;
@@ -83,7 +83,7 @@ impl Objects for MemoryObjects {
         })
     }
 
-    fn delete(&self, key: String) -> BoxFuture<'_, Result<(), CheckpointError>> {
+    fn delete(&self, key: String) -> BoxFuture<'_, Result<(), ObjectFailure>> {
         self.request(|state| drop(state.objects.remove(&key)))
     }
 }

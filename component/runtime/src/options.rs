@@ -159,7 +159,7 @@ mod tests {
     fn an_option_overrides_the_variable_of_any_alias() {
         let environment = [("DAYFLY_BROKER", "amqp://localhost"), ("DAYFLY_BROKER_LOG", "false")];
         for (settings, mib) in [(&[][..], 0), (&[("log", "true")], 512), (&[("log", "")], 512)] {
-            assert_eq!(read(settings, &environment).unwrap().shared.durability.log_bytes, mib << 20);
+            assert_eq!(read(settings, &environment).unwrap().config.log_bytes, mib << 20);
         }
     }
 

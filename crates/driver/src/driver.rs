@@ -88,6 +88,8 @@ struct CatchUp {
     until: Duration,
     /// Time at which catching up stops unless another message arrives.
     idle_deadline: Duration,
+    /// Whether requests also wait for the broker's next publish outcome.
+    awaits_outcome: bool,
 }
 
 /// The state machine that decides what a host does next for one replica.
@@ -202,6 +204,8 @@ pub struct Driver<H: Host> {
     /// After the component restarts with empty state, reloading its checkpoint waits for a broker
     /// connection. This is the deadline for that wait.
     reload_deadline: Option<Duration>,
+    /// Whether that reload has begun, and the replica's frames have not been settled since.
+    is_reloading: bool,
     catch_up: Option<CatchUp>,
     wakes: u64,
     /// Number of writes that the broker had not confirmed at the last count.
@@ -268,6 +272,7 @@ impl<H: Host> Driver<H> {
             held_until: Duration::ZERO,
             idle_since: now.steady,
             reload_deadline: None,
+            is_reloading: false,
             catch_up: None,
             wakes: 0,
             unsent: 0,
@@ -381,6 +386,7 @@ impl<H: Host> Driver<H> {
             remaining: backlog,
             until,
             idle_deadline: now.steady + CATCH_UP_PAUSE_MAX,
+            awaits_outcome: false,
         });
         if let Some(short) = &mut self.short {
             // A staleness bound needs stricter tracking of the backlog.
@@ -462,6 +468,7 @@ impl<H: Host> Driver<H> {
             self.rejection_watch.note(receipt.verdict, now.steady);
             self.was_rejected = receipt.verdict == BrokerOutcome::Failed && self.polling.is_none();
             self.receipts.push(receipt);
+            self.catch_up.iter_mut().for_each(|catch_up| catch_up.awaits_outcome = false);
         }
     }
 

@@ -4,9 +4,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use dayfly_bucket_log::{BucketLog, LogFailure, LogIdentity, LogLimits, ObjectOutcome, ObjectReply, ObjectRequest};
-
-use crate::broker_error::BrokerError;
+use dayfly_bucket_log::{LogIdentity, ObjectOutcome, ObjectReply, ObjectRequest};
 
 /// The delays before a check repeats a request. They outlast a limit of one write a second.
 const CHECK_DELAYS_MS: [u64; 4] = [100, 400, 1_000, 2_000];
@@ -60,22 +58,11 @@ impl BucketBroker {
         (self.send)(request).outcome
     }
 
-    pub(crate) fn new_log(&self, seed: u64) -> BucketLog {
-        BucketLog::new(LogLimits::default(), *self.identity.lock().unwrap_or_else(PoisonError::into_inner), seed)
-    }
-
-    pub(crate) fn note_read(&self, log: &BucketLog) {
+    /// Notes the head that a replica has read, and returns the latest one that any has.
+    pub(crate) fn note_read(&self, read: Option<LogIdentity>) -> Option<LogIdentity> {
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
-        *identity = identity.max(log.identity());
-    }
-
-    pub(crate) fn error_of(&self, failure: LogFailure) -> BrokerError {
-        match failure {
-            LogFailure::Unreachable(reason) => BrokerError::Unreachable(format!("{self}: {reason}")),
-            LogFailure::Rejected(reason) | LogFailure::Fatal(reason) => {
-                BrokerError::Refused(format!("{self}: {reason}"))
-            }
-        }
+        *identity = identity.max(read);
+        *identity
     }
 }
 

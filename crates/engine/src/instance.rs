@@ -1,8 +1,7 @@
 //! Low-level access to one component instance. Each method calls one function in `wit/`; there is
 //! no background activity, and the caller applies the effects.
 
-mod bucket;
-mod storage;
+mod calls;
 
 use std::fmt;
 
@@ -11,17 +10,12 @@ use dayfly_common::settings::{NATIVE, ProviderSettings, ReplicaSettings, Setting
 use wasmtime::component::TypedFunc;
 use wasmtime::{Engine, Store};
 
-pub(crate) use self::storage::to_storage_parts;
-use crate::contract::{self, Call, CallReply, Config, Effects, Part, Pass, Receipt, Request, Response, Saved, Started};
+use crate::contract::{self, Config, Effects, Part, Pass, Receipt, Request, Response, Saved, Started};
 use crate::guest::InstanceData;
 use crate::keys::Keys;
 use crate::limits::{KeyLimits, Limits};
 use crate::lost::{CallError, Cause, Lost};
 use crate::world::World;
-
-/// Maximum number of part keys passed per call, to bound the component's memory, which never
-/// shrinks.
-const KEYS_PER_CALL: usize = 1_024;
 
 /// The parameters of `inbox.receive`.
 type Bodies<'a> = (&'a [&'a [u8]],);
@@ -130,10 +124,10 @@ impl Instance {
             .map_err(CallError::Refused)
     }
 
-    /// Lets calls run for any length of time. Use this if the instance may hold the last copy of
-    /// the data: whatever delays it may delay its peers too.
-    pub(crate) fn lift_time_limit(&mut self) {
-        self.store.data_mut().has_time_limit = false;
+    /// Sets whether a call that runs for too long is stopped. It must not be if the instance may
+    /// hold the last copy of the data: whatever delays it may delay its peers too.
+    pub(crate) fn limit_time(&mut self, has_time_limit: bool) {
+        self.store.data_mut().has_time_limit = has_time_limit;
     }
 
     /// Calls `folding.hold` to prevent folding. Must precede [`Self::start`] or [`Self::unpack`].
@@ -141,73 +135,15 @@ impl Instance {
         self.call(|store, replica| replica.dayfly_replica_folding().call_hold(store))
     }
 
-    /// Calls `folding.generation`, whose result changes when dead writers are folded.
-    pub fn folding_generation(&mut self) -> Result<u64, Lost> {
-        self.call(|store, replica| replica.dayfly_replica_folding().call_generation(store))
-    }
-
-    /// Calls `folding.retired`, which returns the checkpoint part keys in `keys` that belong to
-    /// folded writers.
-    pub fn retired(&mut self, keys: &[String]) -> Result<Vec<String>, Lost> {
-        self.call(|store, replica| {
-            let mut retired = Vec::new();
-            for keys in keys.chunks(KEYS_PER_CALL) {
-                retired.extend(replica.dayfly_replica_folding().call_retired(&mut *store, keys)?);
-            }
-            Ok(retired)
-        })
-    }
-
-    /// Calls `changes.watch` to register a read, and returns its watch id.
-    pub(crate) fn watch(&mut self, request: &Request) -> Result<u64, Lost> {
-        self.call(|store, replica| replica.dayfly_replica_changes().call_watch(store, request))
-    }
-
-    /// Calls `changes.unwatch` to unregister a watch.
-    pub(crate) fn unwatch(&mut self, watch: u64) -> Result<(), Lost> {
-        self.call(|store, replica| replica.dayfly_replica_changes().call_unwatch(store, watch))
-    }
-
-    /// Calls `changes.changed`, which returns the ids of the affected watches in ascending order.
-    pub(crate) fn changed(&mut self) -> Result<Vec<u64>, Lost> {
-        self.call(|store, replica| replica.dayfly_replica_changes().call_changed(store))
-    }
-
     /// Calls `leases.reconnected` to report that a lost broker connection is back.
     pub fn reconnected(&mut self) -> Result<(), Lost> {
         self.call(|store, replica| replica.dayfly_replica_leases().call_reconnected(store))
-    }
-
-    /// Calls `resends.latest`.
-    pub fn latest_resend(&mut self) -> Result<Vec<(u64, u64)>, Lost> {
-        self.call(|store, replica| replica.dayfly_replica_resends().call_latest(store))
-    }
-
-    /// Calls `log-check.doubt` to report that the broker log may be incomplete.
-    pub(crate) fn doubt_log(&mut self) -> Result<Effects, Lost> {
-        self.call(|store, replica| replica.dayfly_replica_log_check().call_doubt(store))
-    }
-
-    /// Calls `shared-store.end-search`, because no peer is left to bootstrap from.
-    pub(crate) fn end_search(&mut self) -> Result<Effects, Lost> {
-        self.call(|store, replica| replica.dayfly_replica_shared_store().call_end_search(store))
     }
 
     /// Calls `calls.allow` to set the hosts that webhooks may contact. Must precede [`Self::start`]
     /// or [`Self::unpack`].
     pub fn allow_calls(&mut self, hosts: &str) -> Result<(), CallError> {
         self.call(|store, replica| replica.dayfly_replica_calls().call_allow(store, hosts))?.map_err(CallError::Refused)
-    }
-
-    /// Calls `calls.take` to fetch queued webhook calls.
-    pub(crate) fn take_calls(&mut self) -> Result<Vec<Call>, Lost> {
-        self.call(|store, replica| replica.dayfly_replica_calls().call_take(store))
-    }
-
-    /// Calls `calls.settle` with the result of a webhook call.
-    pub(crate) fn settle_call(&mut self, id: u64, outcome: Result<CallReply, String>) -> Result<Effects, Lost> {
-        let outcome = outcome.as_ref().map_err(String::as_str);
-        self.call(|store, replica| replica.dayfly_replica_calls().call_settle(store, id, outcome))
     }
 
     /// Calls `access.set-keys`. If this fails, the instance must not be used.
@@ -253,12 +189,6 @@ impl Instance {
         self.call(|store, replica| replica.dayfly_replica_access().call_check(store, request))
     }
 
-    /// Returns whether part of the checkpoint or broker log must be encrypted again with the
-    /// current key. Fails if a cluster key needed to read them is missing.
-    pub(crate) fn check_cluster_keys(&mut self) -> Result<bool, Lost> {
-        self.call(|store, replica| replica.dayfly_replica_access().call_needs_resealing(store))?.map_err(not_started)
-    }
-
     /// Calls `api.invoke` with an HTTP request. API errors are returned as `Ok` responses with an
     /// error status.
     pub fn invoke(&mut self, request: &Request) -> Result<Response, Lost> {
@@ -268,17 +198,6 @@ impl Instance {
     /// Calls `checkpoint.save`, which returns the parts changed since version `since`.
     pub fn save(&mut self, since: u64) -> Result<Saved, Lost> {
         self.call(|store, replica| replica.dayfly_replica_checkpoint().call_save(store, since))
-    }
-
-    /// Calls `journal.reset`, so that the next `take_journal` returns only later changes.
-    pub(crate) fn reset_journal(&mut self) -> Result<(), Lost> {
-        self.call(|store, replica| replica.dayfly_replica_journal().call_reset(store))
-    }
-
-    /// Calls `journal.take`, which returns the changes since the previous call as deltas. Returns
-    /// `None` if the changes are too large.
-    pub(crate) fn take_journal(&mut self) -> Result<Option<Vec<Part>>, Lost> {
-        self.call(|store, replica| replica.dayfly_replica_journal().call_take(store))
     }
 
     /// Calls `checkpoint.load` with one part. A rejected part changes nothing, so the caller can

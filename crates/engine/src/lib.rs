@@ -1,5 +1,5 @@
 //! Runs Dayfly replicas on wasmtime and tokio. The engine loads the replica component and connects
-//! it to a broker and to storage. It contains no protocol logic and treats frames as opaque bytes.
+//! it to a broker and to storage. It performs the I/O that `dayfly-runtime` asks for.
 //!
 //! The default cargo feature `compiler` includes wasmtime's compiler. Without it, only precompiled
 //! components can be run ([`Runtime::map`]); such a build starts faster and is a third of the size.
@@ -55,7 +55,7 @@ mod cache;
 mod calls;
 mod checkpoint;
 pub mod contract;
-mod drive;
+mod event_loop;
 mod guest;
 mod imports;
 mod instance;
@@ -79,7 +79,7 @@ pub mod world;
 
 pub use access::{Gate, Keys};
 pub use amqp::{AmqpBroker, AmqpConfig};
-pub use archive::Objects;
+pub use archive::{ObjectFailure, Objects};
 pub use artefact::Artefact;
 pub use broker::{Attachment, Broker, BrokerError, Delivery, Link, LinkEvent, LogReader, Source};
 pub use bucket_broker::BucketBroker;
@@ -87,9 +87,11 @@ pub use bucket_counts::BucketCounts;
 pub use bus::{Bus, BusConfig, BusLink, BusStats, Faults};
 pub use calls::Calls;
 pub use checkpoint::{CheckpointError, DataDirectory};
+pub use contract::error_response;
 pub use dayfly_amqp::Secret;
 pub use dayfly_common::metrics::{Latency, Traffic};
-pub use drive::{Watched, error_response};
+pub use dayfly_runtime::PlainResponse;
+pub use event_loop::Watched;
 pub use guest::InstanceData;
 pub use instance::{Instance, default_config};
 pub use limits::{KeyLimits, Limits};

@@ -4,12 +4,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dayfly_common::http::confirm::{ConfirmRules, Confirmation};
 pub use dayfly_driver::{Grant, Lease};
+use dayfly_driver::{Policy, SETTLE_MAX};
+use dayfly_runtime::native::NativeClients;
+use dayfly_runtime::{DataLocation, RuntimeSettings};
 
 use crate::archive::Objects;
+use crate::bucket_broker::BucketBroker;
 use crate::calls::Calls;
 use crate::checkpoint::DataDirectory;
-use crate::contract::Config;
+use crate::contract::{Config, Convert};
 
 /// How long a leaving replica waits when the broker stops confirming its writes. This is below the
 /// 30 s grace period after which many supervisors kill a process.
@@ -82,6 +87,35 @@ impl ReplicaOptions {
     /// Returns whether every acknowledged write has a copy outside the replicas.
     pub(crate) fn stores_each_write(&self) -> bool {
         self.confirm == Confirm::Stored || (self.confirm == Confirm::Broker && self.config.log_bytes > 0)
+    }
+
+    /// Returns the settings of the host runtime, given the `bucket` of a bucket-only cluster.
+    pub(crate) fn settings(&self, bucket: Option<&BucketBroker>, is_confirm_strict: bool) -> RuntimeSettings {
+        let policy = Policy {
+            lease: self.lease,
+            confirm: Duration::from_millis(self.confirm_ms),
+            settle: SETTLE_MAX,
+            prompt: self.prompt,
+            save_every: Duration::from_millis(if self.stores() { self.save_every_ms } else { 0 }),
+            log_over_link: false,
+        };
+        let rules = ConfirmRules {
+            default: Confirmation::new(self.confirm != Confirm::Local, self.confirm == Confirm::Stored),
+            can_store: self.stores(),
+            is_strict: is_confirm_strict,
+            is_bucket_only: bucket.is_some(),
+        };
+        let clients = NativeClients {
+            bucket: bucket.map(ToString::to_string),
+            identity: bucket.and_then(|it| it.note_read(None)),
+        };
+        let mut settings = RuntimeSettings::native(self.config.clone().convert(), policy, rules, clients);
+        let directory = self.directory.as_ref().map(|it| DataLocation::Directory(it.path().display().to_string()));
+        settings.data = self.objects.as_ref().map(|it| DataLocation::Bucket(it.to_string())).or(directory);
+        settings.max_staleness = bucket.and_then(|it| it.max_staleness);
+        settings.hold_folding = self.hold_folding;
+        settings.trigger_hosts = self.calls.as_ref().map(|calls| calls.hosts.clone());
+        settings
     }
 
     /// Returns options for an always-awake replica whose writes wait up to 10 s for a broker

@@ -1,28 +1,31 @@
 //! The handle to a running replica: a component instance and its broker connection, driven by a
-//! tokio task (see `crate::drive`).
+//! tokio task (see `crate::event_loop`).
 
 use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dayfly_common::metrics::Traffic;
 use dayfly_common::short::ShortSettings;
-use dayfly_driver::{BootstrapFallback, SETTLE_MAX, forget_lease};
+use dayfly_driver::SETTLE_MAX;
+use dayfly_runtime::HostRuntime;
+use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 
-use crate::broker::{Attachment, Broker, BrokerError, Link, LogCreation};
-use crate::checkpoint::CheckpointError;
+use crate::broker::{Broker, BrokerError, LogCreation};
 use crate::contract::{Request, Response};
-use crate::drive::{self, Counters, LoopCommand, Watched};
-use crate::lost::{CallError, Lost};
+use crate::event_loop::{
+    ClientRequest, Control, EventLoop, LoopChannels, LoopCommand, StatusPublisher, StatusReceiver, SystemClocks,
+    Watched,
+};
+use crate::lost::Lost;
 pub use crate::options::LEAVE_TIMEOUT;
 use crate::options::{Confirm, Grant, Lease, ReplicaOptions};
 use crate::report::{Ended, Phase, Report};
 use crate::runtime::Runtime;
-use crate::world::World;
+use crate::world::{World, system_now_ms};
 
 /// The reason why a request got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,8 +51,8 @@ pub enum ForcedSaveError {
     #[error("the replica stopped before the save was complete")]
     Interrupted,
     /// The checkpoint store failed. The next save includes the same changes again.
-    #[error(transparent)]
-    Store(#[from] CheckpointError),
+    #[error("{0}")]
+    Store(String),
 }
 
 /// The reason why a replica could not be started.
@@ -84,9 +87,7 @@ struct ReplicaHandleState {
     incarnation: u64,
     has_store: bool,
     commands: mpsc::Sender<LoopCommand>,
-    report: watch::Receiver<Report>,
-    news: watch::Receiver<Report>,
-    counters: Counters,
+    status: StatusReceiver,
     task: AbortHandle,
 }
 
@@ -99,15 +100,19 @@ impl fmt::Debug for Replica {
     }
 }
 
-/// Creates the inbox before the first frame is published, so that it buffers the messages that peers
-/// send while the replica bootstraps. Also returns whether the broker may have lost its log.
-async fn first_connection(
-    broker: &dyn Broker,
-    attachment: &Attachment,
-) -> Result<(Option<Box<dyn Link>>, bool), BrokerError> {
-    let log_may_be_lost = broker.may_have_lost_log(None).await?;
-    let link = if broker.bucket().is_some() { None } else { Some(broker.attach(attachment.clone()).await?) };
-    Ok((link, log_may_be_lost))
+fn check(options: &mut ReplicaOptions, has_bucket: bool, is_short: bool) -> Result<(), &'static str> {
+    if has_bucket && options.confirm == Confirm::Stored {
+        options.confirm = Confirm::Broker;
+    }
+    if is_short && !matches!(options.lease, Lease::Granted { .. }) {
+        Err("short invocations need `Lease::Granted`")
+    } else if has_bucket && (options.stores() || options.config.log_bytes > 0) {
+        Err("a bucket-only replica has no checkpoint store or broker log")
+    } else if options.confirm == Confirm::Stored && !options.stores() {
+        Err("`confirm` is `stored`, but no checkpoint store is configured")
+    } else {
+        Ok(())
+    }
 }
 
 /// Turns the log off if it is optional and the broker has no streams. Returns whether the log has
@@ -156,76 +161,38 @@ impl Replica {
         mut options: ReplicaOptions,
         short: Option<ShortSettings>,
     ) -> Result<Self, StartError> {
-        if short.is_some() && !matches!(options.lease, Lease::Granted { .. }) {
-            return Err(StartError::Config("short invocations need `Lease::Granted`".to_owned()));
-        }
-        let has_bucket = broker.bucket().is_some();
-        if has_bucket && (options.stores() || options.config.log_bytes > 0) {
-            return Err(StartError::Config("a bucket-only replica has no checkpoint store or broker log".to_owned()));
-        }
-        if has_bucket && options.confirm == Confirm::Stored {
-            options.confirm = Confirm::Broker;
-        }
-        if options.confirm == Confirm::Stored && !options.stores() {
-            return Err(StartError::Config("`confirm` is `stored`, but no checkpoint store is configured".to_owned()));
-        }
+        check(&mut options, broker.bucket().is_some(), short.is_some()).map_err(|it| StartError::Config(it.into()))?;
         let is_log_new = settle_optional_log(&*broker, &mut options).await;
         options.config.component_hash = runtime.component_hash().to_owned();
-        let servers = if options.config.bootstrap_ms > 0 { broker.servers().await } else { None };
-        let servers = servers.map(|count| u32::try_from(count).unwrap_or(u32::MAX));
-        // A node that is always awake has time to wait for a peer that is starting too.
-        let skips_peers = short.is_some() && options.config.log_bytes > 0;
-        let fallback = if skips_peers { BootstrapFallback::Log } else { BootstrapFallback::None };
-        options.config.bootstrap_ms = fallback.bootstrap_ms(servers, options.config.bootstrap_ms);
         let mut instance = runtime.instantiate(world).map_err(StartError::Instance)?;
-        if !options.stores_each_write() {
-            instance.lift_time_limit();
+        instance.limit_time(options.stores_each_write());
+        let mut settings = options.settings(broker.bucket(), runtime.is_confirm_strict);
+        settings.short = short;
+        let mut host = HostRuntime::new(settings, instance, SystemClocks::new()).map_err(StartError::Config)?;
+        host.link().into_iter().for_each(|link| link.doubts_log = is_log_new);
+        if let (Some(_), Lease::Granted { first, .. }) = (short, options.lease) {
+            host.begin_invocation(first.until_ms.saturating_sub(system_now_ms()));
         }
-        if options.hold_folding {
-            instance.hold_folding().map_err(StartError::Instance)?;
-        }
-        if has_bucket {
-            instance.use_bucket().map_err(StartError::Instance)?;
-        }
-        let failed = |error| match error {
-            CallError::Refused(reason) => StartError::Config(reason),
-            CallError::Lost(lost) => StartError::Instance(lost),
-        };
-        if let Some(calls) = &options.calls {
-            instance.allow_calls(&calls.hosts).map_err(failed)?;
-        }
-        let started = instance.start(&options.config).map_err(failed)?;
-        let attachment = Attachment { name: started.name.clone(), retention_ms: options.config.retention_ms };
-        let (link, log_may_be_lost, unreachable) = match first_connection(&*broker, &attachment).await {
-            Ok((link, log_may_be_lost)) => (link, log_may_be_lost || is_log_new, None),
-            // The replica can serve its stored state until the broker is back.
-            Err(error @ BrokerError::Unreachable(_)) if options.stores() => (None, true, Some(error)),
-            Err(error) => return Err(StartError::Broker(error)),
-        };
-        let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
-        let (name, incarnation) = (started.name, started.incarnation);
-        let (runtime, effects, expects_peer) = (runtime.clone(), started.effects, servers > Some(0));
-        let started_instance = drive::StartedInstance { runtime, instance, effects, log_may_be_lost, expects_peer };
-        let has_store = options.stores();
-        let mut drive = drive::EventLoop::new(receiver, started_instance, broker, attachment, link, options, short);
-        drive.open_bucket().await.map_err(start_error)?;
-        if let Some(error) = unreachable {
-            drive.load_without_broker(error).await.map_err(start_error)?;
-        }
-        let (report, news, counters) = (drive.report(), drive.major_changes(), drive.counters());
-        let task = tokio::spawn(drive.run()).abort_handle();
-        Ok(Self {
-            shared: Arc::new(ReplicaHandleState {
-                name,
-                incarnation,
-                has_store,
-                commands,
-                report,
-                news,
-                counters,
-                task,
-            }),
-        })
+        Self::spawn(host, runtime, broker, &options).await
+    }
+
+    /// Spawns the event loop, and waits until it has started the replica.
+    async fn spawn(
+        host: HostRuntime,
+        runtime: &Runtime,
+        broker: Arc<dyn Broker>,
+        options: &ReplicaOptions,
+    ) -> Result<Self, StartError> {
+        let ((commands, receiver), (started, start)) = (mpsc::channel(COMMANDS_MAX), oneshot::channel());
+        let (name, reporter) = (host.name().to_owned(), StatusPublisher::default());
+        let (status, channels) = (reporter.subscribe(), LoopChannels { started, commands: receiver, reporter });
+        let task = tokio::spawn(EventLoop::new(host, channels, runtime, broker, options).run()).abort_handle();
+        // If the caller stops waiting, dropping this kills the replica.
+        let mut shared =
+            ReplicaHandleState { name, incarnation: 0, has_store: options.stores(), commands, status, task };
+        let Ok(started) = start.await else { return Err(start_error(Self { shared: shared.into() }.ended().await)) };
+        shared.incarnation = started.map_err(StartError::Config)?;
+        Ok(Self { shared: Arc::new(shared) })
     }
 
     /// Returns the replica's name.
@@ -240,50 +207,38 @@ impl Replica {
 
     /// Returns the replica's current status.
     pub fn report(&self) -> Report {
-        self.shared.report.borrow().clone()
+        self.shared.status.report.borrow().clone()
     }
 
     /// Returns the replica's traffic counters. This is cheap, since it does not call the component.
     pub fn traffic(&self) -> Traffic {
-        *self.shared.counters.lock()
+        *self.shared.status.traffic.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns a receiver that is notified of every status change.
     pub fn watch(&self) -> watch::Receiver<Report> {
-        self.shared.report.clone()
+        self.shared.status.report.clone()
     }
 
     /// Like `watch`, but does not notify when only [`Report::quiet`], [`Report::unsettled`] or
     /// [`Report::invocations`] change, which happens twice per write.
     pub fn news(&self) -> watch::Receiver<Report> {
-        self.shared.news.clone()
+        self.shared.status.news.clone()
     }
 
     /// Sends a request to the replica and returns its response. A frozen replica is woken, except
     /// under [`Lease::Granted`]. A write is acknowledged according to [`ReplicaOptions::confirm`].
-    pub async fn invoke(&self, mut request: Request) -> Result<Response, InvokeError> {
-        forget_lease(&mut request.headers);
-        let (responder, response) = oneshot::channel();
-        let taken = Arc::new(AtomicBool::new(false));
-        let command = LoopCommand::Invoke { request, responder, taken: Arc::clone(&taken) };
-        self.shared.commands.send(command).await.map_err(|_| InvokeError::NotTaken)?;
-        response.await.map_err(|_| match taken.load(Ordering::SeqCst) {
-            true => InvokeError::InDoubt,
-            false => InvokeError::NotTaken,
-        })
+    pub async fn invoke(&self, request: Request) -> Result<Response, InvokeError> {
+        let response = self.send(|responder| LoopCommand::Request(ClientRequest::Invoke(request, responder))).await;
+        response.unwrap_or(Err(InvokeError::NotTaken))
     }
 
     /// Subscribes to a read, to get a new response whenever its result changes. A frozen replica is
     /// woken as for [`Replica::invoke`]. Watches do not keep a replica awake, and end when it
     /// freezes.
     pub async fn watch_read(&self, request: Request) -> Result<Watched, InvokeError> {
-        let (subscriber, watched) = oneshot::channel();
-        self.shared
-            .commands
-            .send(LoopCommand::Watch { request, subscriber })
-            .await
-            .map_err(|_| InvokeError::NotTaken)?;
-        watched.await.map_err(|_| InvokeError::NotTaken)
+        let watched = self.send(|subscriber| LoopCommand::Request(ClientRequest::Watch(request, subscriber))).await;
+        watched.ok_or(InvokeError::NotTaken)
     }
 
     /// Saves the replica's current state, and completes once the checkpoint store has all of it. A
@@ -292,24 +247,22 @@ impl Replica {
         if !self.shared.has_store {
             return Err(ForcedSaveError::NoStore);
         }
-        let (outcome, requested) = oneshot::channel();
-        self.shared.commands.send(LoopCommand::Save { outcome }).await.map_err(|_| ForcedSaveError::Interrupted)?;
-        let saving = requested.await.map_err(|_| ForcedSaveError::Interrupted)?;
-        Ok(saving.await.map_err(|_| ForcedSaveError::Interrupted)??)
+        let response = self.send(|responder| LoopCommand::Request(ClientRequest::Save(responder))).await;
+        let response = response.and_then(Result::ok).ok_or(ForcedSaveError::Interrupted)?;
+        let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        body["error"]["message"].as_str().map_or(Ok(()), |message| Err(ForcedSaveError::Store(message.to_owned())))
     }
 
     /// Sends a read request for monitoring, which neither wakes the replica nor keeps it awake.
     /// Returns `None` if the replica is frozen or has stopped.
     pub async fn peek(&self, request: Request) -> Option<Response> {
-        let (responder, response) = oneshot::channel();
-        self.shared.commands.send(LoopCommand::Peek { request, responder }).await.ok()?;
-        response.await.ok()
+        self.send(|responder| LoopCommand::Peek(request, responder)).await
     }
 
     /// Wakes the replica or keeps it awake until `until_ms`, in milliseconds since the Unix epoch.
     /// Completes once the replica is awake, or returns `false` if it has stopped.
     pub async fn wake(&self, until_ms: u64) -> bool {
-        self.command(|done| LoopCommand::Wake { until_ms, done }).await
+        self.control(Control::Wake(until_ms)).await
     }
 
     /// Lets a replica with [`Lease::Granted`] run for the period in `grant`. Completes once the
@@ -318,18 +271,18 @@ impl Replica {
     /// A grant may extend the current period but never shortens it. If any grant has no idle
     /// timeout, the replica stays awake until that grant ends, even when idle.
     pub async fn grant(&self, grant: Grant) -> bool {
-        self.command(|done| LoopCommand::Grant { grant, done }).await
+        self.control(Control::Grant(grant)).await
     }
 
     /// Makes a bucket-only replica read its bucket for `period`, while it is awake.
     pub async fn keep_polling(&self, period: Duration) {
-        self.command(|done| LoopCommand::KeepPolling { period, done }).await;
+        self.control(Control::KeepPolling(period)).await;
     }
 
     /// Ends a short invocation. Completes once the replica is frozen, or returns `false` if it has
     /// stopped.
     pub async fn finish_invocation(&self) -> bool {
-        self.command(|done| LoopCommand::Finish { done }).await
+        self.control(Control::Finish).await
     }
 
     /// Injects frames that the host received from the broker outside the replica's own connection.
@@ -338,7 +291,7 @@ impl Replica {
     /// acknowledged. Returns `false` if it freezes or stops first; the frames must then be
     /// delivered again, to any replica.
     pub async fn deliver(&self, bodies: Vec<Bytes>) -> bool {
-        self.command(|done| LoopCommand::Deliver { bodies, done }).await
+        self.control(Control::Deliver(bodies.into_iter().map(Vec::from).collect())).await
     }
 
     /// Flushes the replica's frames and freezes it, keeping its inbox. Returns `false` if the
@@ -353,7 +306,7 @@ impl Replica {
     /// Like `suspend`, but waits until all writes are confirmed or the broker has made no progress
     /// for `timeout`. Any command except [`Replica::peek`] cuts the wait short.
     pub async fn suspend_within(&self, timeout: Duration) -> bool {
-        self.command(|done| LoopCommand::Suspend { timeout, done }).await
+        self.control(Control::Suspend(timeout)).await
     }
 
     /// Shuts the replica down gracefully and deletes its inbox, like [`Replica::leave_within`] with
@@ -366,7 +319,7 @@ impl Replica {
     /// for `timeout`. [`Report::unsent_writes`] then holds the number of unconfirmed writes. A
     /// replica with nothing to send does not wait for an unreachable broker.
     pub async fn leave_within(&self, timeout: Duration) -> bool {
-        self.command(|done| LoopCommand::Leave { timeout, done }).await
+        self.control(Control::Leave(timeout)).await
     }
 
     /// Stops the replica immediately, without flushing writes or notifying peers. The broker
@@ -392,9 +345,15 @@ impl Replica {
         }
     }
 
-    async fn command(&self, command: impl FnOnce(oneshot::Sender<()>) -> LoopCommand) -> bool {
-        let (done, completed) = oneshot::channel();
-        self.shared.commands.send(command(done)).await.is_ok() && completed.await.is_ok()
+    async fn control(&self, control: Control) -> bool {
+        self.send(|done| LoopCommand::Control(control, done)).await.is_some()
+    }
+
+    /// Sends a command, and returns its reply unless the event loop drops it.
+    async fn send<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> LoopCommand) -> Option<T> {
+        let (sender, reply) = oneshot::channel();
+        self.shared.commands.send(command(sender)).await.ok()?;
+        reply.await.ok()
     }
 
     /// Waits up to `within` for the replica to have no pending work, and returns whether it became

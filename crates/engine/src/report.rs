@@ -1,7 +1,9 @@
 //! The status of a running replica, available without calling the component.
 
 use std::fmt;
-use std::sync::Arc;
+use std::time::Duration;
+
+use dayfly_runtime::native::Inspection;
 
 use crate::broker::BrokerError;
 use crate::checkpoint::CheckpointError;
@@ -80,13 +82,10 @@ pub struct Report {
     pub freeze_gaps: u64,
     /// Length of the longest detected process pause in milliseconds.
     pub freeze_gap_ms_max: u64,
-    /// Number of checkpoint store failures and corrupt parts so far.
+    /// Number of failed saves and compactions so far.
     pub vault_errors: u64,
-    /// The most recent checkpoint store error, including the affected path or part.
-    pub vault_error: Option<String>,
-    /// Size of the broker log in bytes, if the broker has trimmed the log to less than half of its
-    /// configured size. Such trimming may lose data. Set only after the log has been read.
-    pub log_cut_at: Option<u64>,
+    /// How long the replica took to start and bootstrap, once it has.
+    pub bootstrap_time: Option<Duration>,
     /// Number of accepted writes that the broker has not confirmed. It is updated only while the
     /// replica freezes or leaves, so after leaving it is the number of writes never confirmed.
     pub unsent_writes: usize,
@@ -96,12 +95,36 @@ pub struct Report {
     /// Whether the checkpoint held the whole state when the replica last froze or left. Always
     /// `false` without a checkpoint store.
     pub stored_whole: bool,
-    /// Errors for stored data that could not be loaded or compacted.
-    pub unread: Arc<[CheckpointError]>,
     /// Whether the stored state is damaged, and the bootstrap has yet to make up for it. If it does
     /// not, the replica stops.
     pub recovering: bool,
     /// The result of the last save, or `None` before the first. After a failure, writes since the
     /// last successful save exist only in the memory of this replica and its peers.
     pub stored: Option<Result<(), CheckpointError>>,
+}
+
+impl From<&Inspection<'_>> for Report {
+    fn from(state @ Inspection { driver, counters, .. }: &Inspection<'_>) -> Self {
+        Self {
+            phase: driver.awake_until_ms().map_or(Phase::Frozen, |until_ms| Phase::Awake { until_ms }),
+            quiet: driver.is_quiet(),
+            unsettled: driver.unsettled(),
+            invocations: driver.unanswered(),
+            wakes: driver.wakes(),
+            connected: driver.is_linked(),
+            unlinked: state.link_error.map(str::to_owned),
+            blocked: state.blocked.map(str::to_owned),
+            confirm_wait_s: driver.confirm_wait().as_secs(),
+            complete: driver.is_complete() && !state.is_recovering,
+            freeze_gaps: counters.pauses,
+            freeze_gap_ms_max: u64::try_from(counters.pause_max.as_millis()).unwrap_or(u64::MAX),
+            vault_errors: counters.store_errors,
+            bootstrap_time: state.bootstrap_time,
+            unsent_writes: driver.unsent_writes(),
+            stranded_peers: driver.stranded_peers(),
+            stored_whole: state.has_stored_all,
+            recovering: state.is_recovering,
+            stored: state.last_save.map(|result| result.clone().map_err(CheckpointError)),
+        }
+    }
 }

@@ -24,15 +24,14 @@ pub fn calls(hosts: String) -> Calls {
 
 fn post(call: &Call) -> Result<CallReply, String> {
     let uri: Uri = call.url.parse().map_err(|_| MALFORMED)?;
-    let outcome = send(call, &uri);
+    let reply = send(call, &uri)?;
     // Log only the host, because the path, query and headers may contain secrets.
     let host = uri.host().unwrap_or_default();
-    match &outcome {
-        Ok(reply) if reply.status < 400 => tracing::debug!(host, status = reply.status, "trigger call"),
-        Ok(reply) => tracing::info!(host, status = reply.status, "trigger call"),
-        Err(reason) => tracing::info!(host, "trigger call failed: {reason}"),
+    match reply.status {
+        status @ ..400 => tracing::debug!(host, status, "trigger call"),
+        status => tracing::info!(host, status, "trigger call"),
     }
-    outcome
+    Ok(reply)
 }
 
 fn send(call: &Call, uri: &Uri) -> Result<CallReply, String> {

@@ -11,7 +11,7 @@ use dayfly_common::storage::{bundle, journal};
 use dayfly_engine::broker::BoxFuture;
 use dayfly_engine::contract::{Config, Request};
 use dayfly_engine::{
-    Bus, BusConfig, CheckpointError, Confirm, DataDirectory, Limits, Objects, Replica, ReplicaOptions, Rng, Runtime,
+    Bus, BusConfig, Confirm, DataDirectory, Limits, ObjectFailure, Objects, Replica, ReplicaOptions, Rng, Runtime,
     SystemWorld,
 };
 use dayfly_test_support::poll::eventually;
@@ -63,13 +63,13 @@ impl FakeObjectStore {
         (std::mem::take(&mut state.uploaded_bytes), std::mem::take(&mut state.billed_requests))
     }
 
-    async fn request<T>(&self, work: impl FnOnce(&mut FakeObjectStoreState) -> T) -> Result<T, CheckpointError> {
+    async fn request<T>(&self, work: impl FnOnce(&mut FakeObjectStoreState) -> T) -> Result<T, ObjectFailure> {
         let roll = self.state().rng.as_mut().map(|rng| (rng.next_f64() * 100.0) as u64);
         if let Some(roll) = roll {
             sleep(Duration::from_millis(roll % 5)).await;
         }
         let done = (roll != Some(0) && !self.state().is_down).then(|| work(&mut self.state()));
-        done.filter(|_| roll != Some(1)).ok_or_else(|| CheckpointError("the store fails".to_owned()))
+        done.filter(|_| roll != Some(1)).ok_or_else(|| ObjectFailure::Final("the store fails".to_owned()))
     }
 }
 
@@ -80,17 +80,17 @@ impl fmt::Display for FakeObjectStore {
 }
 
 impl Objects for FakeObjectStore {
-    fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, CheckpointError>> {
+    fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, ObjectFailure>> {
         self.state().billed_requests += 1;
         Box::pin(self.request(|state| state.content.iter().map(|(key, body)| (key.clone(), body.len())).collect()))
     }
 
-    fn get(&self, key: String, _: usize) -> BoxFuture<'_, Result<Option<Bytes>, CheckpointError>> {
+    fn get(&self, key: String, _: usize) -> BoxFuture<'_, Result<Option<Bytes>, ObjectFailure>> {
         self.state().billed_requests += 1;
         Box::pin(self.request(move |state| state.content.get(&key).cloned()))
     }
 
-    fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), CheckpointError>> {
+    fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), ObjectFailure>> {
         self.state().billed_requests += 1;
         self.state().uploaded_bytes += body.len();
         Box::pin(async move {
@@ -109,7 +109,7 @@ impl Objects for FakeObjectStore {
         })
     }
 
-    fn delete(&self, key: String) -> BoxFuture<'_, Result<(), CheckpointError>> {
+    fn delete(&self, key: String) -> BoxFuture<'_, Result<(), ObjectFailure>> {
         Box::pin(self.request(move |state| {
             if state.content.remove(&key).is_some() {
                 state.history.push((state.content.clone(), state.confirmed));

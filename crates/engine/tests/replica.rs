@@ -481,7 +481,7 @@ async fn failing_guest_stops_only_its_replica() {
     let good = cluster.start("a").await;
     let start = |lease| {
         let broker: Arc<dyn Broker> = Arc::new(cluster.bus.clone());
-        let options = ReplicaOptions { lease, ..cluster.options.clone() };
+        let options = ReplicaOptions { lease, config: guest::config("c", "hostile"), ..cluster.options.clone() };
         Replica::start(&hostile, broker, SystemWorld, options)
     };
     // The hostile guest exhausts its memory in `wake`.

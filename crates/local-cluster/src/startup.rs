@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_engine::{Cause, Ended, Lost, Phase, Replica, ReplicaOptions, SERVED_MS, StartError, SystemWorld};
-use dayfly_server::lifecycle;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -176,17 +175,7 @@ impl PendingReplicaStart {
             return Ok(None);
         }
         let name = replica.name().to_owned();
-        tokio::spawn(lifecycle::follow(replica.clone(), {
-            let (platform, name) = (Arc::clone(&platform), name.clone());
-            move |report| platform.note_report(&name, report)
-        }));
-        tokio::spawn({
-            let (platform, replica) = (Arc::clone(&platform), replica.clone());
-            async move {
-                let ended = replica.ended().await;
-                platform.remove_stopped(replica.name(), &ended);
-            }
-        });
+        tokio::spawn(Arc::clone(&platform).follow(replica.clone()));
         platform.wake(&name).await;
         // Wait until the replica first wakes, which happens only after it has loaded the stored
         // state. If it stops instead, the task spawned above calls `remove_stopped`.
@@ -217,6 +206,18 @@ impl PendingReplicaStart {
 }
 
 impl LocalPlatform {
+    /// Notes each report of a replica, and removes the replica once it has stopped.
+    async fn follow(self: Arc<Self>, replica: Replica) {
+        let mut reports = replica.news();
+        loop {
+            let report = reports.borrow_and_update().clone();
+            self.note_report(replica.name(), &report);
+            if matches!(report.phase, Phase::Ended(_)) || reports.changed().await.is_err() {
+                return self.remove_stopped(replica.name(), &replica.ended().await);
+            }
+        }
+    }
+
     fn admit(&self, name: &str) {
         let mut state = self.lock();
         if let Some(slot) = state.slots.get_mut(name).filter(|slot| slot.kill_reason.is_none()) {

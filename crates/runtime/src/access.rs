@@ -7,7 +7,7 @@
 pub mod origins;
 
 use std::mem::take;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_amqp::Secret;
@@ -19,6 +19,7 @@ use dayfly_common::jwks::{
 use dayfly_common::settings::{JwksSource, table};
 
 use crate::context::Context;
+use crate::failure::FailureKind;
 use crate::host::Host;
 use crate::message::PlainResponse;
 use crate::mode;
@@ -45,9 +46,12 @@ pub struct AccessControl {
 impl AccessControl {
     /// Passes the keys and the identity provider to the replica.
     pub fn new(Context { settings, replica, .. }: &mut Context) -> Result<Self, String> {
-        let RuntimeSettings { values, shared, provider, .. } = &*settings;
+        let RuntimeSettings { values, config, provider, native, .. } = &*settings;
         let keys = |setting| values.secret_given(setting).map(Secret::expose);
-        replica.set_keys(&shared.cluster, keys(&table::TOKEN_KEYS), keys(&table::CLUSTER_KEYS))?;
+        // The instances of a native host have their keys already.
+        if native.is_none() {
+            replica.set_keys(&config.cluster, keys(&table::TOKEN_KEYS), keys(&table::CLUSTER_KEYS))?;
+        }
         let (mut cache, mut entry) = (None, None);
         if let Some(provider) = provider {
             replica.set_provider(&provider.issuer, &provider.audiences, &provider.rules, provider.claim.as_deref())?;
@@ -93,7 +97,7 @@ impl AccessControl {
         }
         match (step, checked) {
             (JwksStep::Proceed, Ok(pass)) => {
-                Rc::make_mut(&mut open.request).query = pass.query;
+                Arc::make_mut(&mut open.request).query = pass.query;
                 open.waits = take(&mut open.waits).until(pass.until, || cx.clock.wall_ms());
                 open.arrived = cx.clock.steady();
                 queue.enqueue(host, id);
@@ -195,7 +199,7 @@ impl AccessControl {
         match (&result, take(&mut self.delays_start)) {
             (Ok(_), true) => cx.connect(),
             (Ok(_), false) => {}
-            (Err(reason), true) => cx.stop(Some(load_error(reason))),
+            (Err(reason), true) => cx.fail(FailureKind::Config, load_error(reason)),
             (Err(reason), false) => cx.log("warn", load_error(reason)),
         }
         if let Some(cache) = &mut self.cache {

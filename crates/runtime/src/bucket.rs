@@ -4,6 +4,7 @@ use dayfly_bucket_log::{LinkTask, LogBatch, LogFailure, Slice, SliceRequest, Sna
 
 use crate::context::{Context, Phase};
 use crate::event::Event;
+use crate::failure::FailureKind;
 use crate::replica::LogEnd;
 
 /// Runs the next task that is due, and returns whether there was one.
@@ -27,8 +28,7 @@ pub fn run_next_task(cx: &mut Context, has_watches: bool) -> bool {
 
 fn merge(cx: &mut Context, LogBatch { parts, frames, end }: LogBatch) -> Result<(), String> {
     // The replica starts only now, since a failed start cannot be repeated once it exists.
-    if !cx.state.has_started {
-        cx.replica.enable_bucket();
+    if !cx.has_started() {
         cx.start_replica(0)?;
     }
     if !(parts.is_empty() && frames.is_empty()) {
@@ -58,9 +58,9 @@ fn copy(cx: &mut Context, request: &SliceRequest) {
 }
 
 fn fail(cx: &mut Context, failure: LogFailure) {
-    let Some(name) = cx.link.bucket().map(|access| access.location.name.clone()) else { return };
+    let Some(name) = cx.link.bucket().map(|access| access.name.clone()) else { return };
     let (reason, is_transient) = match failure {
-        LogFailure::Fatal(reason) => return cx.stop(Some(format!("{name}: {reason}"))),
+        LogFailure::Fatal(reason) => return cx.fail(FailureKind::Bucket, format!("{name}: {reason}")),
         LogFailure::Rejected(reason) => (reason, false),
         LogFailure::Unreachable(reason) => (reason, true),
     };

@@ -6,7 +6,7 @@ use dayfly_common::Rng;
 use dayfly_driver::Now;
 
 /// Supplies the runtime's only inputs besides its calls.
-pub trait ClockSource {
+pub trait ClockSource: Send {
     /// Returns the monotonic time. It must start at one second or later.
     fn steady(&self) -> Duration;
     /// Returns the time since the Unix epoch.
@@ -36,12 +36,14 @@ impl Clock {
         self.held = None;
     }
 
-    /// Moves held clocks to the present. Call it after any work that can take long.
-    pub fn advance(&mut self) {
+    /// Moves held clocks to the present, and returns the monotonic time. Call it after any work
+    /// that can take long.
+    pub fn advance(&mut self) -> Duration {
         if let Some(held) = &mut self.held {
             let steady = self.source.steady();
             *held = Now { wall: held.wall + steady.saturating_sub(held.steady), steady };
         }
+        self.steady()
     }
 
     pub fn now(&self) -> Now {

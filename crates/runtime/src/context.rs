@@ -1,33 +1,35 @@
 //! What every part works with: the replica, and the driver and link that apply its effects.
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::rc::Rc;
 use std::time::Duration;
 
-use dayfly_common::settings::table;
 use dayfly_driver::{Action, Driver, FrameId};
 use serde_json::Value;
 
+use crate::cell::Shared;
 use crate::clock::Clock;
 use crate::deltas::Deltas;
 use crate::event::Event;
+use crate::failure::{Failure, FailureKind};
 use crate::link::{ClusterLink, broker_route};
 use crate::message::{self, PlainResponse};
 use crate::metrics::HostCounters;
 use crate::mode;
 use crate::output::CommandQueue;
-use crate::replica::{Effects, Frame, Replica, Request, Response};
+use crate::replica::{Config, Effects, Frame, Replica, Request, Response};
 use crate::settings::{RuntimeSettings, grant};
 use crate::wit::Command;
 
+const STATUS_PATH: &str = "/v1/status";
+
+/// The types in the driver's queues.
 pub struct DriverTypes;
 
 impl dayfly_driver::Host for DriverTypes {
     type Frame = Frame;
     type Body = Vec<u8>;
     type Request = RequestTicket;
-    type Answer = (u32, PlainResponse);
+    type Answer = Answer;
 
     fn frame_id(frame: &Frame) -> FrameId {
         frame.id
@@ -46,16 +48,24 @@ impl dayfly_driver::Host for DriverTypes {
     }
 }
 
+/// What waits in the driver for the broker's confirm.
+pub enum Answer {
+    /// The response to the request with this id.
+    Response(u32, PlainResponse),
+    /// Is called once the replica is done with messages that the host has received.
+    Delivered(Box<dyn FnOnce() + Send>),
+}
+
 /// A request in the driver's queues. The driver abandons a request by dropping its ticket.
 pub struct RequestTicket {
     id: u32,
-    dropped: Option<Rc<RefCell<Vec<u32>>>>,
+    dropped: Option<Shared<Vec<u32>>>,
 }
 
 impl RequestTicket {
     /// Creates a ticket that adds its id to `dropped` unless it is redeemed.
-    pub fn new(id: u32, dropped: &Rc<RefCell<Vec<u32>>>) -> Self {
-        Self { id, dropped: Some(Rc::clone(dropped)) }
+    pub fn new(id: u32, dropped: &Shared<Vec<u32>>) -> Self {
+        Self { id, dropped: Some(dropped.clone()) }
     }
 
     pub fn redeem(mut self) -> u32 {
@@ -67,7 +77,7 @@ impl RequestTicket {
 impl Drop for RequestTicket {
     fn drop(&mut self) {
         if let Some(dropped) = &self.dropped {
-            dropped.borrow_mut().push(self.id);
+            dropped.lock().push(self.id);
         }
     }
 }
@@ -92,12 +102,12 @@ pub enum Phase {
 #[derive(Default)]
 pub struct RunState {
     pub phase: Phase,
-    /// Whether `lifecycle.start` has been called.
-    pub has_started: bool,
+    /// The result of `lifecycle.start`, once that has been called.
+    pub incarnation: Option<u64>,
     /// Whether the host has called `leave`.
     pub is_leaving: bool,
     /// The reason why the replica has stopped, unless it left gracefully.
-    pub error: Option<String>,
+    pub failure: Option<Failure>,
     /// The deadline of the current invocation, in Unix milliseconds.
     pub invocation_until_ms: Option<u64>,
     /// Whether the driver has yet to learn that the invocation has ended.
@@ -147,16 +157,8 @@ pub struct Context {
 
 impl Context {
     pub fn new(settings: RuntimeSettings, mut replica: Box<dyn Replica>, mut clock: Clock) -> Result<Self, String> {
-        let RuntimeSettings { values, shared, .. } = &settings;
         let name = mode::new_name(&settings, &mut clock);
-        if let Some(hosts) = values.list_given(&table::TRIGGER_HOSTS) {
-            let invalid = |reason| values.reject(&table::TRIGGER_HOSTS, &format!("is invalid: {reason}"));
-            replica.allow_calls(&hosts.join(",")).map_err(invalid)?;
-        }
-        replica.limit_keys(shared.idempotency_ms, shared.idempotency_bytes)?;
-        if shared.hold_folding {
-            replica.hold_folding();
-        }
+        settings.prepare(&mut *replica)?;
         Ok(Self {
             driver: mode::new_driver(&settings, &clock),
             link: ClusterLink::new(&settings, name.clone(), &mut clock)?,
@@ -176,10 +178,15 @@ impl Context {
     }
 
     pub fn start_replica(&mut self, bootstrap_ms: u32) -> Result<(), String> {
-        let started = self.replica.start(&self.settings.config(&self.name, bootstrap_ms))?;
-        self.state.has_started = true;
+        let config = Config { name: Some(self.name.clone()), bootstrap_ms, ..self.settings.config.clone() };
+        let started = self.replica.start(&config)?;
+        self.state.incarnation = Some(started.incarnation);
         self.take(started.effects);
         Ok(())
+    }
+
+    pub fn has_started(&self) -> bool {
+        self.state.incarnation.is_some()
     }
 
     /// Makes a call into the replica, and applies its effects.
@@ -203,10 +210,17 @@ impl Context {
 
     /// Calls `api.invoke`, and returns the response with the frame that it must wait for.
     pub fn invoke(&mut self, request: &Request) -> (PlainResponse, Option<FrameId>) {
-        let Response { status, headers, body, after, effects } = self.replica.invoke(request);
+        let Response { status, headers, mut body, after, effects } = self.replica.invoke(request);
         // Most reads repeat the previous effects. Skipping those saves reading the clocks.
         if !effects.frames.is_empty() || effects.started_anew || EffectsSummary::from(&effects) != self.last_effects {
             self.take(effects);
+        }
+        // The replica cannot know that its host's saves fail.
+        if let Some(Err(reason)) = &self.deltas.last_save
+            && (&*request.path, status) == (STATUS_PATH, 200)
+            && body.pop_if(|last| *last == b'}').is_some()
+        {
+            body.extend(format!(r#","unstored":{}}}"#, Value::from(reason.as_str())).into_bytes());
         }
         (PlainResponse { status, headers, body: body.into() }, after)
     }
@@ -233,16 +247,18 @@ impl Context {
                 Action::ServeAnyone(serves) => self.link.serve_anyone(serves, &self.clock),
                 Action::Publish(frames) => self.publish(frames),
                 Action::Acknowledge(tags) => self.link.acknowledge(&tags, &self.clock),
-                Action::Answer((id, response)) => self.events.push_back(Event::Confirmed(id, response)),
-                Action::Unconfirmed((id, response)) => self.events.push_back(Event::Unconfirmed(id, response)),
+                Action::Answer(Answer::Response(id, response)) => self.events.push_back(Event::Confirmed(id, response)),
+                Action::Answer(Answer::Delivered(notify)) => notify(),
+                Action::Unconfirmed(Answer::Response(id, response)) => {
+                    self.events.push_back(Event::Unconfirmed(id, response));
+                }
+                Action::Unconfirmed(Answer::Delivered(_)) => {}
             }
         }
     }
 
     fn publish(&mut self, frames: Vec<Frame>) {
-        if let Some(link) = self.link.remote() {
-            link.set_replayed(self.driver.replayed());
-        }
+        self.link.set_replayed(self.driver.replayed());
         frames.iter().for_each(|it| self.counters.traffic.note_sent::<&str>(&broker_route(&it.route), &it.body));
         if self.settings.shares_store() && self.deltas.delays_frames(self.driver.unanswered() > 0) {
             self.deltas.hold_frames(frames, self.clock.steady());
@@ -268,8 +284,7 @@ impl Context {
 
     /// Makes requests wait for the bootstrap, until `fill-ms` after `since`.
     pub fn await_bootstrap(&mut self, since: Duration) {
-        self.state.bootstrap_deadline =
-            Some(since + Duration::from_millis(self.settings.values.number(&table::FILL_MS)));
+        self.state.bootstrap_deadline = Some(since + self.settings.bootstrap_wait());
     }
 
     /// Lets the replica run until the invocation ends, or for a while if there is none.
@@ -282,8 +297,13 @@ impl Context {
         self.driver.is_short() && self.state.invocation_until_ms.is_none() && !self.driver.is_awake()
     }
 
+    pub fn fail(&mut self, kind: FailureKind, reason: String) {
+        self.state.failure = Some(Failure { kind, reason });
+        self.stop();
+    }
+
     /// Stops the replica without calling it again.
-    pub fn stop(&mut self, error: Option<String>) {
+    pub fn stop(&mut self) {
         if let Some(link) = self.link.remote() {
             if link.is_ready() || self.state.phase != Phase::Connecting {
                 link.close(self.clock.steady_ms());
@@ -291,7 +311,7 @@ impl Context {
                 link.abort();
             }
         }
-        (self.state.phase, self.state.error) = (Phase::Closing, error);
+        self.state.phase = Phase::Closing;
         self.commands.operations.clear();
         self.events.push_back(Event::Stopped);
     }
@@ -305,7 +325,7 @@ impl Context {
         if self.is_retrying_start() {
             return with_reason("the replica is still trying to connect to the broker", self.link_error.as_deref());
         }
-        with_reason("the replica has stopped", self.state.error.as_deref())
+        with_reason("the replica has stopped", self.state.failure.as_ref().map(Failure::to_string).as_deref())
     }
 
     /// Logs a message, if `log-level` includes its level.
@@ -321,5 +341,5 @@ pub fn with_reason(text: &str, reason: Option<&str>) -> String {
 }
 
 fn status_request() -> Request {
-    message::request("GET".to_owned(), "/v1/status".to_owned(), Vec::new())
+    message::request("GET".to_owned(), STATUS_PATH.to_owned(), Vec::new())
 }

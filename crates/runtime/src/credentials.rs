@@ -37,7 +37,7 @@ impl CredentialSource {
 pub enum Lookup {
     Done(Result<Credentials, String>),
     /// The host must run this command, given its operation id, and pass on the outcome.
-    Needs(Box<dyn FnOnce(u32) -> Command>),
+    Needs(Box<dyn FnOnce(u32) -> Command + Send>),
 }
 
 /// The credentials of a role, and the progress of their refresh.

@@ -22,6 +22,10 @@ pub struct Deltas {
     pub is_wanted: bool,
     /// Whether the store may lack changes that the journal no longer has.
     pub is_behind: bool,
+    /// The result of the latest save that wrote to the store.
+    pub last_save: Option<Result<(), String>>,
+    /// Whether the store had the whole state when the replica last froze or left.
+    pub has_stored_all: bool,
     /// The number of deltas that were taken from the journal, and that of the latest stored one.
     taken: u64,
     stored: u64,
@@ -29,6 +33,11 @@ pub struct Deltas {
 }
 
 impl Deltas {
+    /// Returns the reason why the latest save failed.
+    pub fn error(&self) -> Option<&str> {
+        self.last_save.as_ref()?.as_ref().err().map(String::as_str)
+    }
+
     /// Returns the number of the delta that will have the present changes.
     pub fn next(&self) -> u64 {
         self.taken + 1

@@ -48,6 +48,8 @@ pub enum HeldOutput {
     /// Without a disclosure, the response is sent even if the save fails.
     Response(u32, Option<Disclosure>, PlainResponse),
     Event(u32, SharedEvent),
+    /// The new response of a read, for its subscriptions.
+    Update(ReadId, PlainResponse),
     /// The response to `/v1/save`.
     ForcedSave(u32),
     Call(Call),

@@ -7,11 +7,11 @@ use dayfly_common::http::confirm::{self, BrokerWait};
 use dayfly_driver::Disclosure;
 use serde_json::json;
 
-use crate::context::Context;
+use crate::context::{Answer, Context};
 use crate::event::HeldOutput;
 use crate::message::PlainResponse;
 use crate::open_requests::{OpenRequest, OpenRequests, as_replica};
-use crate::output::SharedEvent;
+use crate::output::{Output, SharedEvent};
 use crate::storage::{NOT_LOADED, STATE_DROPPED, Storage};
 
 pub struct Host {
@@ -65,7 +65,11 @@ impl Host {
         if is_stored || disclosure.is_none() && !tries_to_save {
             return self.respond(id, response);
         }
-        self.open.mark_applied(&mut self.cx, id, response.body.len());
+        self.open.mark_applied(&mut self.cx, id, disclosure, response.body.len());
+        // An instance that runs on demand must not respond first, since it may then be dropped.
+        if disclosure.is_some() && !self.cx.settings.is_on_demand() {
+            self.open.set_timer(id, Some(self.cx.clock.steady() + self.cx.settings.policy.confirm));
+        }
         self.send_after_save(HeldOutput::Response(id, disclosure, response));
     }
 
@@ -94,7 +98,7 @@ impl Host {
         if self.cx.settings.confirms_stored() {
             self.send_after_save(HeldOutput::Event(id, event));
         } else {
-            self.cx.commands.push_event(id, event);
+            self.cx.commands.push(Output::Event(id, event));
         }
     }
 
@@ -112,7 +116,7 @@ impl Host {
             }
             (HeldOutput::Response(id, _, response), _) => self.respond(id, response),
             (HeldOutput::Event(id, event), None) if self.open.get(id).is_some() => {
-                self.cx.commands.push_event(id, event)
+                self.cx.commands.push(Output::Event(id, event))
             }
             (HeldOutput::Event(id, _), _) => self.close_stream(id),
             (HeldOutput::ForcedSave(id), None) => {
@@ -121,7 +125,7 @@ impl Host {
             (HeldOutput::ForcedSave(id), Some(reason)) => {
                 self.respond(id, HostError::retryable("not_stored", format!("the save failed: {reason}")));
             }
-            (HeldOutput::Call(_), _) => unreachable!("calls go to the webhooks"),
+            (HeldOutput::Call(_) | HeldOutput::Update(..), _) => unreachable!("other parts send these"),
         }
     }
 
@@ -129,7 +133,8 @@ impl Host {
     pub fn note_reset(&mut self) {
         self.storage.check_reset(&mut self.cx);
         let mut unsaved = Vec::new();
-        self.cx.driver.retain_responses(|(id, _)| {
+        self.cx.driver.retain_responses(|answer| {
+            let Answer::Response(id, _) = answer else { return true };
             let needs_save = self.open.get(*id).is_some_and(|open| open.confirmation.is_stored);
             unsaved.extend(needs_save.then_some(*id));
             !needs_save

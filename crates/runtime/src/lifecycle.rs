@@ -11,7 +11,9 @@ use dayfly_common::short;
 use dayfly_driver::SETTLE_MAX;
 
 use crate::context::{Context, Phase};
+use crate::failure::{Failure, FailureKind};
 use crate::host::Host;
+use crate::storage::SaveRequest;
 use crate::wit::Command;
 
 #[derive(Default)]
@@ -50,7 +52,7 @@ impl Lifecycle {
 
     pub fn leave(&mut self, Host { cx, open, .. }: &mut Host, timeout: Duration) {
         if cx.state.phase == Phase::Connecting && open.is_empty() {
-            cx.stop(None);
+            cx.stop();
         }
         if !std::mem::replace(&mut cx.state.is_leaving, true) {
             self.leave_timeout = Some(timeout);
@@ -74,7 +76,7 @@ impl Lifecycle {
             }
             Phase::Closing if !cx.link.is_closing() => {
                 cx.state.phase = Phase::Stopped;
-                cx.commands.push(Command::Stopped(cx.state.error.clone()));
+                cx.commands.push(Command::Stopped(cx.state.failure.as_ref().map(Failure::to_string)));
             }
             _ => return false,
         }
@@ -110,6 +112,8 @@ impl Lifecycle {
         let (now, cx) = (host.cx.clock.now(), &mut host.cx);
         let is_active = !cx.driver.is_frozen() && !cx.driver.is_draining();
         if let Some(timeout) = self.leave_timeout.take() {
+            // The process may be killed while it waits for its peers or the broker.
+            host.storage.request_save(SaveRequest::Periodic);
             match cx.settings.values.switch(&table::KEEP) {
                 true => cx.driver.suspend(timeout, now),
                 false => cx.driver.hand_over(timeout, now),
@@ -125,8 +129,10 @@ impl Lifecycle {
             self.suspend_timeout = None;
             cx.commands.push(Command::Suspended(u32::try_from(cx.driver.unsent_writes()).unwrap_or(u32::MAX)));
         } else if cx.state.is_leaving {
-            let error = shutdown_error(host);
-            host.cx.stop(error);
+            match shutdown_error(host) {
+                Some(reason) => host.cx.fail(FailureKind::Shutdown, reason),
+                None => host.cx.stop(),
+            }
         } else {
             return false;
         }
@@ -137,7 +143,7 @@ impl Lifecycle {
 fn shutdown_error(Host { cx, storage, .. }: &Host) -> Option<String> {
     let unsent = cx.driver.unsent_writes();
     let writes = format!("the broker did not confirm {unsent} of this replica's writes");
-    match storage.error() {
+    match cx.deltas.error() {
         Some(reason) if unsent == 0 => Some(format!("the final save failed: {reason}")),
         Some(reason) => Some(format!("{writes}, and saving them failed: {reason}")),
         None if cx.driver.stranded_peers() > 0 && !storage.is_enabled() => {

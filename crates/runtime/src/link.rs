@@ -2,18 +2,21 @@
 
 mod broker;
 mod bucket;
+mod native;
 
 use std::collections::VecDeque;
+use std::mem::take;
 use std::time::Duration;
 
 use dayfly_amqp::session::{SessionDelivery, SessionEvent, SessionFrame};
-use dayfly_amqp::{Birth, Route, Source};
+use dayfly_amqp::{Birth, LogCursor, LogPosition, Route, Source};
 use dayfly_bucket_log::StoreKind;
 use dayfly_common::memory_broker::{MemoryBroker, MemoryBrokerLimits, MemoryDelivery, QueuedMessage};
-use dayfly_common::settings::table;
+use dayfly_common::settings::{bucket_url, table};
 
 use self::broker::BrokerLink;
 use self::bucket::BucketAccess;
+pub use self::native::{LinkCommand, NativeLink};
 use crate::clock::Clock;
 use crate::mode;
 use crate::replica::{self, Frame};
@@ -21,6 +24,7 @@ use crate::settings::RuntimeSettings;
 
 pub enum ClusterLink {
     Remote(Box<BrokerLink>),
+    Native(Box<NativeLink>),
     Bucket(Box<BucketAccess>),
     Solo(Box<SoloLink>),
 }
@@ -34,30 +38,31 @@ pub struct SoloLink {
 
 impl ClusterLink {
     pub fn new(settings: &RuntimeSettings, name: String, clock: &mut Clock) -> Result<Self, String> {
-        let RuntimeSettings { values, shared, .. } = settings;
+        let RuntimeSettings { values, native, .. } = settings;
+        if let Some(url) = native.as_ref().and_then(|it| it.bucket.as_deref()).or(bucket_url(values)) {
+            return Ok(Self::Bucket(Box::new(BucketAccess::new(settings, url, clock.random())?)));
+        }
+        if native.is_some() {
+            return Ok(Self::Native(Box::default()));
+        }
         let Some(url) = values.text_given(&table::BROKER) else {
             let broker = MemoryBroker::new(MemoryBrokerLimits::default());
             return Ok(Self::Solo(Box::new(SoloLink { broker, name, events: VecDeque::new() })));
         };
-        if let Some(bucket) = &shared.bucket_only {
-            return Ok(Self::Bucket(Box::new(BucketAccess::new(settings, &bucket.url, clock.random())?)));
-        }
         let link = mode::link_settings(settings, url, name, clock.random())?;
         Ok(Self::Remote(Box::new(BrokerLink::new(link, settings.platform.transport))))
     }
 
     pub fn remote(&mut self) -> Option<&mut BrokerLink> {
-        match self {
-            Self::Remote(link) => Some(link),
-            Self::Bucket(_) | Self::Solo(_) => None,
-        }
+        if let Self::Remote(link) = self { Some(link) } else { None }
+    }
+
+    pub fn native(&mut self) -> Option<&mut NativeLink> {
+        if let Self::Native(link) = self { Some(link) } else { None }
     }
 
     pub fn bucket(&mut self) -> Option<&mut BucketAccess> {
-        match self {
-            Self::Bucket(access) => Some(access),
-            Self::Remote(_) | Self::Solo(_) => None,
-        }
+        if let Self::Bucket(access) = self { Some(access) } else { None }
     }
 
     pub fn connect(&mut self, clock: &mut Clock) {
@@ -65,6 +70,7 @@ impl ClusterLink {
             Self::Remote(link) => {
                 link.connect(Birth { ms: clock.wall_ms(), random: clock.random() }, clock.steady_ms())
             }
+            Self::Native(link) => link.commands.push(LinkCommand::Connect),
             Self::Bucket(access) => access.link.connect(),
             Self::Solo(solo) => {
                 solo.broker.attach(&solo.name, Duration::MAX, clock.steady());
@@ -74,10 +80,11 @@ impl ClusterLink {
         }
     }
 
-    /// Stops consuming, but keeps the inbox.
-    pub fn disconnect(&mut self, clock: &Clock) {
+    /// Stops consuming, but keeps the inbox. The process may be frozen after `timeout`.
+    pub fn disconnect(&mut self, timeout: Duration, clock: &Clock) {
         match self {
             Self::Remote(link) => link.suspend(clock.steady_ms()),
+            Self::Native(link) => link.close(LinkCommand::Disconnect(timeout)),
             Self::Bucket(access) => access.link.disconnect(),
             Self::Solo(solo) => {
                 solo.events.clear();
@@ -90,6 +97,7 @@ impl ClusterLink {
     pub fn retire(&mut self, clock: &Clock) {
         match self {
             Self::Remote(link) => link.retire(clock.steady_ms()),
+            Self::Native(link) => link.close(LinkCommand::Retire),
             Self::Bucket(access) => access.link.disconnect(),
             Self::Solo(_) => {}
         }
@@ -98,6 +106,7 @@ impl ClusterLink {
     pub fn next_event(&mut self, now: Duration) -> Option<SessionEvent> {
         match self {
             Self::Remote(link) => link.next_event(),
+            Self::Native(link) => link.events.pop_front(),
             Self::Bucket(_) => None,
             Self::Solo(solo) => solo.events.pop_front().or_else(|| {
                 // The list of replicas with new messages grows until it is taken.
@@ -114,6 +123,7 @@ impl ClusterLink {
             Self::Remote(link) => {
                 link.publish(SessionFrame { id, route: broker_route(&route), body, ttl_ms, stored_with })
             }
+            Self::Native(link) => link.publish(Frame { id, route, body, ttl_ms }),
             Self::Bucket(access) => access.link.log.publish::<&str>(id, &broker_route(&route), body),
             Self::Solo(solo) => {
                 let now = clock.steady();
@@ -127,6 +137,7 @@ impl ClusterLink {
     pub fn acknowledge(&mut self, tags: &[u64], clock: &Clock) {
         match self {
             Self::Remote(link) => link.acknowledge(tags),
+            Self::Native(link) => link.commands.push(LinkCommand::Acknowledge(tags.to_vec())),
             Self::Bucket(_) => {}
             Self::Solo(solo) => solo.broker.acknowledge(&solo.name, tags, clock.steady()),
         }
@@ -135,15 +146,74 @@ impl ClusterLink {
     pub fn serve_anyone(&mut self, serves: bool, clock: &Clock) {
         match self {
             Self::Remote(link) => link.serve_anyone(serves),
+            Self::Native(link) => link.commands.push(LinkCommand::ServeAnyone(serves)),
             Self::Bucket(_) => {}
             Self::Solo(solo) => solo.broker.serve(&solo.name, Source::Anyone, serves, clock.steady()),
         }
+    }
+
+    pub fn set_replayed(&mut self, position: Option<LogPosition>) {
+        match self {
+            Self::Remote(link) => link.set_replayed(position),
+            Self::Native(link) => link.replayed = position,
+            Self::Bucket(_) | Self::Solo(_) => {}
+        }
+    }
+
+    /// Reads the broker log from `cursor`, or ends the read if there is none.
+    pub fn read_log(&mut self, cursor: Option<LogCursor>, clock: &mut Clock) {
+        match (self, cursor) {
+            (Self::Remote(link), Some(cursor)) => link.read_log(cursor, clock.random()),
+            (Self::Remote(link), None) => link.stop_reading_log(),
+            (Self::Native(link), _) => link.read_log(cursor),
+            (Self::Bucket(_) | Self::Solo(_), _) => {}
+        }
+    }
+
+    pub fn count_servers(&mut self) {
+        self.remote().into_iter().for_each(|link| link.count_servers());
+        self.native().into_iter().for_each(|link| link.commands.push(LinkCommand::CountServers));
+    }
+
+    /// Checks the connection after a pause of the process.
+    pub fn probe(&mut self, clock: &Clock) {
+        self.remote().into_iter().for_each(|link| link.probe(clock.steady_ms()));
+        self.native().into_iter().for_each(|link| link.commands.push(LinkCommand::Probe));
+    }
+
+    /// Runs the link's timers. Abandons the connection if it `is_stuck`, given whether the broker
+    /// has announced an alarm.
+    pub fn tick(&mut self, is_stuck: impl FnOnce(bool) -> bool, clock: &Clock) {
+        match self {
+            Self::Remote(link) => {
+                link.tick(clock.steady_ms());
+                if is_stuck(link.blocked().is_some()) {
+                    link.fail_unconfirmed(clock.steady_ms());
+                }
+            }
+            Self::Native(link) => link.commands.extend(is_stuck(link.has_alarm).then_some(LinkCommand::Abandon)),
+            Self::Bucket(_) | Self::Solo(_) => {}
+        }
+    }
+
+    /// Returns whether the broker log or the inbox was found missing since the last call.
+    pub fn take_log_doubt(&mut self) -> bool {
+        self.remote().is_some_and(|link| link.take_log_doubt())
+            || self.native().is_some_and(|link| take(&mut link.doubts_log))
+    }
+
+    /// Returns whether consumers were dropped without the broker's confirmation since the last
+    /// call.
+    pub fn take_abandoned(&mut self) -> bool {
+        self.remote().is_some_and(|link| link.take_abandoned())
+            || self.native().is_some_and(|link| take(&mut link.is_abandoned))
     }
 
     /// Returns the broker's reason for not accepting messages.
     pub fn blocked(&self) -> Option<&str> {
         match self {
             Self::Remote(link) => link.blocked(),
+            Self::Native(link) => link.blocked.as_deref(),
             Self::Bucket(access) => access.link.blocked(),
             Self::Solo(_) => None,
         }

@@ -1,6 +1,6 @@
 //! Converts HTTP messages between the types of `wit/runtime` and those of the replica.
 
-use std::rc::Rc;
+use std::sync::Arc;
 
 use dayfly_common::http::HostError;
 use serde_json::Value;
@@ -10,30 +10,33 @@ use crate::replica::Request;
 use crate::wit;
 
 /// A response of the replica or the host, without effects.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct PlainResponse {
+    /// The HTTP status.
     pub status: u16,
+    /// The headers, with lowercase names.
     pub headers: Vec<(String, String)>,
-    pub body: Rc<Vec<u8>>,
+    /// The body, which clients with the same response share.
+    pub body: Arc<Vec<u8>>,
 }
 
 impl PlainResponse {
-    pub fn new(status: u16, body: impl Into<Vec<u8>>) -> Self {
-        Self { status, headers: Vec::new(), body: Rc::new(body.into()) }
+    pub(crate) fn new(status: u16, body: impl Into<Vec<u8>>) -> Self {
+        Self { status, headers: Vec::new(), body: Arc::new(body.into()) }
     }
 
-    pub fn json(status: u16, body: &Value) -> Self {
+    pub(crate) fn json(status: u16, body: &Value) -> Self {
         Self::new(status, body.to_string()).with([("content-type", "application/json")])
     }
 
-    pub fn with(mut self, headers: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>) -> Self {
+    pub(crate) fn with(mut self, headers: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>) -> Self {
         self.headers.extend(headers.into_iter().map(|(name, value)| (name.into(), value.into())));
         self
     }
 
-    pub fn into_wit(self, id: u32) -> wit::Response {
+    pub(crate) fn into_wit(self, id: u32) -> wit::Response {
         let headers = format_headers(&self.headers);
-        wit::Response { id, status: self.status, headers, body: text(Rc::unwrap_or_clone(self.body)) }
+        wit::Response { id, status: self.status, headers, body: text(Arc::unwrap_or_clone(self.body)) }
     }
 }
 

@@ -3,7 +3,7 @@
 mod budget;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_common::http::HostError;
@@ -11,11 +11,14 @@ use dayfly_common::http::confirm::Confirmation;
 use dayfly_common::http::origin::cors_headers;
 use dayfly_common::http::wait::{WaitOptions, is_not_yet, is_read};
 use dayfly_common::watches::{ReadId, is_poll};
+use dayfly_driver::Disclosure;
 
 use self::budget::{Charge, RequestBudget};
 use crate::context::Context;
 use crate::event::Event;
 use crate::message::{PlainResponse, header};
+use crate::output::Output;
+use crate::paths::is_host_route;
 use crate::replica::Request;
 use crate::wit::Command;
 
@@ -24,8 +27,22 @@ const WRITE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Many such writes lengthen the interval to this much for each, to leave time for reads.
 const WRITE_RETRY_SHARE: Duration = Duration::from_millis(1);
 
+/// How a request is served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestKind {
+    /// As the HTTP API specifies, with the host's routes, long polls and streams.
+    Http,
+    /// With the replica's first response, once its confirmation allows that.
+    Direct,
+    /// With each new response of a read, until the replica freezes or discards its state.
+    Subscription,
+    /// With a save of the replica's state, even while it is bootstrapping.
+    Save,
+}
+
 pub struct OpenRequest {
-    pub request: Rc<Request>,
+    pub kind: RequestKind,
+    pub request: Arc<Request>,
     pub waits: WaitOptions,
     pub confirmation: Confirmation,
     pub progress: RequestProgress,
@@ -53,14 +70,17 @@ pub enum RequestProgress {
     Waking {
         until: Duration,
     },
-    /// The request has run, and its response waits for the broker or the checkpoint store.
-    Applied,
+    Subscribed,
+    /// The request has run, and its response waits for the broker or the checkpoint store. With a
+    /// disclosure, it fails unless the store has its state in time.
+    Applied(Option<Disclosure>),
 }
 
 impl OpenRequest {
     pub fn new(cx: &Context, request: Request, waits: WaitOptions, origin: Option<String>) -> Self {
         Self {
-            request: Rc::new(request),
+            kind: RequestKind::Http,
+            request: Arc::new(request),
             waits,
             confirmation: cx.settings.confirm_rules.default,
             progress: RequestProgress::Queued,
@@ -78,7 +98,11 @@ impl OpenRequest {
     }
 
     pub fn is_applied(&self) -> bool {
-        matches!(self.progress, RequestProgress::Applied)
+        matches!(self.progress, RequestProgress::Applied(_))
+    }
+
+    pub fn is_for_host_route(&self) -> bool {
+        self.kind == RequestKind::Http && is_host_route(&self.request.path)
     }
 
     pub fn is_write(&self) -> bool {
@@ -88,6 +112,7 @@ impl OpenRequest {
     pub fn is_watch(&self) -> bool {
         let Request { path, headers, .. } = &*self.request;
         self.waits.stream
+            || self.kind == RequestKind::Subscription
             || self.waits.timeout.is_some() && (is_poll(path) || header(headers, "if-none-match").is_some())
     }
 }
@@ -104,10 +129,12 @@ pub struct OpenRequests {
 
 impl OpenRequests {
     pub fn new(cx: &Context) -> Self {
-        let limits = &cx.settings.shared;
+        let limits = &cx.settings.config;
+        let budget = RequestBudget::new(limits.store_bytes as usize, limits.frame_bytes as usize);
         Self {
             by_id: BTreeMap::new(),
-            budget: RequestBudget::new(limits.store_bytes as usize, limits.frame_bytes as usize),
+            // A native host bounds the bodies of all its replicas together.
+            budget: if cx.settings.native.is_some() { budget.without_body_limit() } else { budget },
             timers: BTreeSet::new(),
             blocked_writes: BTreeSet::new(),
             retry_at: None,
@@ -168,10 +195,10 @@ impl OpenRequests {
         self.timers.pop_first().map(|(_, id)| id)
     }
 
-    pub fn mark_applied(&mut self, cx: &mut Context, id: u32, response_bytes: usize) {
+    pub fn mark_applied(&mut self, cx: &mut Context, id: u32, disclosure: Option<Disclosure>, response_bytes: usize) {
         self.stop_waiting(cx, id);
         let Some(open) = self.by_id.get_mut(&id) else { return };
-        open.progress = RequestProgress::Applied;
+        open.progress = RequestProgress::Applied(disclosure);
         self.budget.hold_response(&mut open.charge, response_bytes);
     }
 
@@ -195,7 +222,7 @@ impl OpenRequests {
     pub fn respond(&mut self, cx: &mut Context, id: u32, response: impl Into<PlainResponse>) {
         if let Some(open) = self.remove(cx, id) {
             let response = explain_stalled_bootstrap(cx, response.into());
-            cx.commands.push_response(id, open.with_cors(response));
+            cx.commands.push(Output::Response(id, open.with_cors(response)));
         }
     }
 
@@ -205,11 +232,17 @@ impl OpenRequests {
         }
     }
 
+    /// Finishes a request that the replica will not serve.
+    pub fn fail(&mut self, cx: &mut Context, id: u32, reason: &str) {
+        if let Some(open) = self.remove(cx, id) {
+            let error = if open.is_applied() { HostError::in_doubt() } else { HostError::no_replica(reason) };
+            cx.commands.push(Output::Dropped(id, open.with_cors(error.into()), open.is_applied()));
+        }
+    }
+
     /// Finishes all requests, because the replica has stopped or could not start.
     pub fn fail_all(&mut self, cx: &mut Context, reason: &str) {
-        while let Some((&id, open)) = self.by_id.first_key_value() {
-            self.respond(cx, id, if open.is_applied() { HostError::in_doubt() } else { HostError::no_replica(reason) });
-        }
+        self.ids().into_iter().for_each(|id| self.fail(cx, id, reason));
     }
 }
 
@@ -226,5 +259,5 @@ fn explain_stalled_bootstrap(cx: &Context, response: PlainResponse) -> PlainResp
         return response;
     }
     let message = format!("the broker cannot be reached ({reason}), so the replica cannot bootstrap: try again");
-    PlainResponse { body: Rc::new(HostError::retryable("not_yet", message).body().into()), ..response }
+    PlainResponse { body: Arc::new(HostError::retryable("not_yet", message).body().into()), ..response }
 }

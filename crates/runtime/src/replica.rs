@@ -2,6 +2,8 @@
 
 #![allow(clippy::result_large_err, reason = "`wit/` defines the results")]
 
+use std::any::Any;
+
 pub use self::wit::access::Pass;
 pub use self::wit::api::{Request, Response};
 pub use self::wit::bucket::{LogEnd, Slice};
@@ -24,7 +26,7 @@ macro_rules! calls {
         ///
         /// In WebAssembly, a trap ends the runtime too. A native instance that has trapped may
         /// return anything, so its host must discard the runtime and the commands of that turn.
-        pub trait Replica {
+        pub trait Replica: Any + Send {
             $(
                 #[doc = concat!("Calls `", stringify!($interface), ".", stringify!($function), "`.")]
                 fn $method(&mut self, $($name: $type),*) $(-> $result)?;

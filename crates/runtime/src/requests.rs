@@ -1,26 +1,26 @@
 //! Queues each authorized request until its turn comes, and runs it.
 
-use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_common::driving::{Queueing, admit, catching_up, hold};
 use dayfly_common::http::confirm::BrokerWait;
 use dayfly_common::http::wait::{is_not_yet, is_read};
-use dayfly_common::http::{HostError, is_api_header, wake};
-use dayfly_common::settings::table;
+use dayfly_common::http::{is_api_header, wake};
 use dayfly_common::short::may_be_stale;
 use dayfly_common::watches::{PollQueue, is_poll};
-use dayfly_driver::{FrameId, awaits_lease};
+use dayfly_driver::{FrameId, Lease, awaits_lease};
 
-use crate::context::{Context, Phase, RequestTicket};
+use crate::cell::Shared;
+use crate::context::{Answer, Context, Phase, RequestTicket};
 use crate::host::Host;
 use crate::message::{PlainResponse, header};
-use crate::open_requests::OpenRequest;
+use crate::open_requests::{OpenRequest, RequestKind};
 use crate::paths::{is_host_route, is_monitoring};
 use crate::replica::Request;
+use crate::storage::SaveRequest;
 use crate::watches::Watches;
 use crate::{mode, routes};
 
@@ -36,7 +36,7 @@ pub struct RequestQueue {
     bootstrapping: Vec<u32>,
     polls: PollQueue<u32, Duration>,
     /// The requests that the driver has abandoned.
-    dropped: Rc<RefCell<Vec<u32>>>,
+    dropped: Shared<Vec<u32>>,
 }
 
 impl RequestQueue {
@@ -49,13 +49,18 @@ impl RequestQueue {
     pub fn enqueue(&mut self, host: &mut Host, id: u32) {
         let Some(open) = host.open.get_mut(id) else { return };
         if open.request.path != wake::PATH {
-            Rc::make_mut(&mut open.request).headers.retain(|(name, value)| is_api_header(name, value.as_bytes()));
+            Arc::make_mut(&mut open.request).headers.retain(|(name, value)| is_api_header(name, value.as_bytes()));
         }
         self.arrived.push_back(id);
     }
 
     pub fn requeue(&mut self, ids: impl IntoIterator<Item = u32>) {
         self.arrived.extend(ids);
+    }
+
+    /// Makes the polls that have not run yet wake the replica again.
+    pub fn requeue_polls(&mut self) {
+        self.arrived.extend(self.polls.waiting.drain(..));
     }
 
     pub fn forget(&mut self, id: u32) {
@@ -69,7 +74,7 @@ impl RequestQueue {
 
     /// Returns whether a request waits for its turn, the bootstrap or a counter lease.
     pub fn has_unserved(&self) -> bool {
-        !self.arrived.is_empty() || !self.bootstrapping.is_empty() || Rc::strong_count(&self.dropped) > 1
+        !self.arrived.is_empty() || !self.bootstrapping.is_empty() || self.dropped.has_clones()
     }
 
     fn ticket(&self, id: u32) -> RequestTicket {
@@ -83,7 +88,8 @@ impl RequestQueue {
         let awaits_bootstrap = state.bootstrap_deadline.is_some() && !driver.is_frozen();
         let is_next = !awaits_bootstrap && !self.has_unserved();
         let is_current = || match (driver.is_short(), driver.is_frozen()) {
-            (false, _) => host.is_serving(),
+            // Other replicas freeze unless their driver sees requests.
+            (false, _) => matches!(settings.policy.lease, Lease::Standing { .. }) && host.is_serving(),
             (true, false) => self.has_caught_up && host.is_serving() && !driver.is_too_stale(clock.now()),
             (true, true) => host.can_run_tasks() && may_be_stale(method, path, headers) && driver.is_fresh(clock.now()),
         };
@@ -182,6 +188,7 @@ impl RequestQueue {
     pub fn run_poll(&mut self, host: &mut Host, watches: &mut Watches) -> bool {
         let Some(id) = self.polls.pop(host.cx.clock.steady()) else { return false };
         self.execute(host, watches, id);
+        host.cx.clock.advance();
         if host.cx.commands.is_full() {
             self.polls.end_round(host.cx.clock.steady());
         }
@@ -199,16 +206,22 @@ impl RequestQueue {
 
     fn execute(&mut self, host: &mut Host, watches: &mut Watches, id: u32) {
         let Some(open) = host.open.get_mut(id).filter(|open| !open.is_applied()) else { return };
-        if is_host_route(&open.request.path) {
-            let request = Rc::clone(&open.request);
+        if open.kind == RequestKind::Save {
+            return host.storage.request_save(SaveRequest::Forced(id));
+        }
+        if open.is_for_host_route() {
+            let request = Arc::clone(&open.request);
             return routes::serve(host, id, &request);
         }
-        let (cx, Request { method, path, headers, .. }) = (&mut host.cx, Rc::make_mut(&mut open.request));
+        let (cx, Request { method, path, headers, .. }) = (&mut host.cx, Arc::make_mut(&mut open.request));
         open.confirmation =
             match admit(&cx.driver, &cx.settings.confirm_rules, (method, path), headers, || cx.clock.now()) {
                 Ok(confirmation) => confirmation,
                 Err(error) => return host.respond_as_replica(id, error),
             };
+        if open.kind == RequestKind::Subscription {
+            return watches.subscribe(host, id);
+        }
         let resets = cx.state.resets;
         let (response, after) = cx.invoke(&open.request);
         open.next_delta = Some(cx.deltas.next());
@@ -216,7 +229,7 @@ impl RequestQueue {
         if cx.state.resets != resets && is_not_yet(response.status, &response.body) {
             // The request must wait for the new bootstrap.
             self.arrived.push_back(id);
-        } else if awaits_lease(&response.headers, &mut Rc::make_mut(&mut open.request).headers) {
+        } else if awaits_lease(&response.headers, &mut Arc::make_mut(&mut open.request).headers) {
             cx.driver.park(self.ticket(id), cx.clock.now());
         } else if let Some(queueing) = catching_up(&cx.driver, response.status, &response.body) {
             // The stale state is not good enough for this request.
@@ -233,10 +246,7 @@ impl RequestQueue {
             abandoned.append(&mut self.bootstrapping);
         }
         for id in abandoned {
-            host.respond(
-                id,
-                HostError::no_replica("the replica was suspended, or could not get a counter lease in time"),
-            );
+            host.open.fail(&mut host.cx, id, "the replica was suspended, or could not get a counter lease in time");
         }
     }
 }
@@ -250,14 +260,13 @@ fn finish(host: &mut Host, watches: &mut Watches, id: u32, response: PlainRespon
         watches.open_stream(host, id, response);
     } else if open.waits.awaits_better(response.status, &response.headers, &response.body) {
         // Without a broker, the bootstrap cannot finish.
-        let wait_ms =
-            if cx.driver.is_unreachable(cx.clock.now()) { 0 } else { cx.settings.values.number(&table::FILL_MS) };
-        let until = open.arrived + open.waits.limit(Duration::from_millis(wait_ms));
+        let wait = if cx.driver.is_unreachable(cx.clock.now()) { Duration::ZERO } else { cx.settings.bootstrap_wait() };
+        let until = open.arrived + open.waits.limit(wait);
         watches.hold_long_poll(host, id, response, until);
     } else if let Some(frame) = after.filter(|_| open.confirmation.broker != BrokerWait::Never) {
         let bytes = response.body.len();
-        hold(&mut cx.driver, open.confirmation.broker, frame, (id, response), cx.clock.now());
-        host.open.mark_applied(cx, id, bytes);
+        hold(&mut cx.driver, open.confirmation.broker, frame, Answer::Response(id, response), cx.clock.now());
+        host.open.mark_applied(cx, id, None, bytes);
     } else {
         host.respond_once_stored(id, response);
     }

@@ -25,7 +25,7 @@ pub fn immediate_response(host: &Host, request: &Request, needs_token: bool) -> 
         "/healthz" if has_stopped => return Some(PlainResponse::new(503, "no replica\n")),
         "/healthz" => return Some(PlainResponse::new(200, "ok\n")),
         "/readyz" if has_stopped => HostError::retryable("ended", cx.stop_message()),
-        "/readyz" => return Some(readiness(host).map_or_else(Into::into, |()| PlainResponse::new(200, "ready\n"))),
+        "/readyz" => return Some(readiness(cx).map_or_else(Into::into, |()| PlainResponse::new(200, "ready\n"))),
         wake::PATH | SAVE_PATH if request.method != "POST" => HostError::bad_method("POST"),
         path if !path.starts_with("/v1/") && path != metrics::PATH && !needs_token => HostError::no_such_path(PATHS),
         _ if has_stopped || cx.is_retrying_start() => HostError::no_replica(&cx.stop_message()),
@@ -34,7 +34,7 @@ pub fn immediate_response(host: &Host, request: &Request, needs_token: bool) -> 
     Some(error.into())
 }
 
-fn readiness(Host { cx, storage, .. }: &Host) -> Result<(), HostError> {
+fn readiness(cx: &Context) -> Result<(), HostError> {
     // Such a replica is not running only because no request needs it.
     if cx.settings.is_on_demand() && cx.driver.is_frozen() {
         return Ok(());
@@ -46,7 +46,7 @@ fn readiness(Host { cx, storage, .. }: &Host) -> Result<(), HostError> {
         ("blocked", "the broker is not accepting messages", Some(reason))
     } else if !cx.driver.is_complete() && !is_resting {
         ("not_complete", "the replica is still bootstrapping", None)
-    } else if let Some(reason) = storage.error() {
+    } else if let Some(reason) = cx.deltas.error() {
         ("not_stored", "the last save failed", Some(reason))
     } else {
         return Ok(());
@@ -68,7 +68,7 @@ fn is_resting(Context { driver, state, link, link_error, .. }: &Context) -> bool
 pub fn serve(host: &mut Host, id: u32, request: &Request) {
     let response = match &*request.path {
         path if is_wake(path) => return wake::serve(host, id, request),
-        metrics::PATH => metrics_page(host),
+        metrics::PATH => metrics_page(&mut host.cx),
         SAVE_PATH => match reject_save(host, request) {
             Some(response) => response,
             None => return host.storage.request_save(SaveRequest::Forced(id)),
@@ -88,13 +88,13 @@ fn reject_save(Host { cx, storage, .. }: &mut Host, request: &Request) -> Option
     cx.check_session(request)
 }
 
-fn metrics_page(Host { cx, storage, .. }: &mut Host) -> PlainResponse {
+fn metrics_page(cx: &mut Context) -> PlainResponse {
     let Context { driver, counters, .. } = &*cx;
     let host = HostMetrics {
         is_complete: driver.is_complete(),
         is_connected: driver.is_linked(),
         is_blocked: cx.link.blocked().is_some() || driver.stall().is_some(),
-        is_unstored: storage.error().is_some(),
+        is_unstored: cx.deltas.error().is_some(),
         confirm_wait_s: driver.confirm_wait().as_secs(),
         unsettled_frames: driver.unsettled(),
         freeze_gaps: counters.pauses,

@@ -16,18 +16,18 @@ use crate::context::Context;
 use crate::header_block::parse_headers;
 use crate::message::{PlainResponse, header, pairs};
 use crate::open_requests::OpenRequest;
-use crate::output::PendingOperation;
+use crate::output::{Output, PendingOperation};
 use crate::paths::is_probe;
 use crate::replica::{Replica, Request};
 use crate::routes;
 use crate::settings::RuntimeSettings;
 use crate::turn::Parts;
 use crate::watches::cheap_read;
-use crate::wit::{self, BrokerEvent, Caller, HomeRole, Outcome, Turn};
+use crate::wit::{self, BrokerEvent, Caller, Command, HomeRole, Outcome, Turn};
 
 /// Runs one replica. Call [`Self::poll`] after any other method.
 pub struct HostRuntime {
-    parts: Parts,
+    pub(crate) parts: Parts,
     origins: Origins,
 }
 
@@ -50,7 +50,14 @@ impl HostRuntime {
 
     /// Does the work that is due, and returns the commands to perform.
     pub fn poll(&mut self) -> Turn {
-        self.parts.poll()
+        let (outputs, timeout) = self.parts.poll();
+        // These come first, because the host releases its sockets on `stopped`.
+        let for_broker = self.cx().link.remote().map(|link| link.take_commands()).unwrap_or_default();
+        let commands = for_broker.into_iter().map(Command::Broker);
+        Turn {
+            commands: commands.chain(outputs.into_iter().filter_map(Output::into_command)).collect(),
+            timeout_ms: timeout.map(|time| u32::try_from(time.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX)),
+        }
     }
 
     /// Returns the replica's name.
@@ -97,7 +104,7 @@ impl HostRuntime {
     }
 
     /// Returns `None` if the read must be queued. Repeating it then is harmless.
-    fn read_now(&mut self, request: &Request) -> Option<PlainResponse> {
+    pub(crate) fn read_now(&mut self, request: &Request) -> Option<PlainResponse> {
         if !self.parts.queue.can_read_now(&self.parts.host, request) {
             return None;
         }
@@ -171,7 +178,7 @@ impl HostRuntime {
         let Parts { host, queue, access, webhooks, .. } = &mut self.parts;
         let cx = &mut host.cx;
         match cx.commands.operations.remove(&id) {
-            Some(PendingOperation::Store(slot)) => slot.set(Some(outcome)),
+            Some(PendingOperation::Store(slot)) => slot.fill(outcome),
             Some(PendingOperation::Jwks(operation)) => access.complete(host, queue, operation, outcome),
             Some(PendingOperation::Webhook(call)) => webhooks.finish(cx, call, outcome),
             Some(PendingOperation::Credentials) => webhooks.sign(cx, Some(outcome)),
@@ -181,7 +188,7 @@ impl HostRuntime {
             Some(PendingOperation::BucketCredentials) if let Some(access) = cx.link.bucket() => {
                 access.sign(Some(outcome), &mut cx.commands, &cx.clock);
             }
-            Some(PendingOperation::BucketCredentials) | None => {}
+            Some(PendingOperation::BucketCredentials | PendingOperation::Archive(_)) | None => {}
         }
         self.parts.dispatch();
     }
@@ -264,7 +271,7 @@ impl HostRuntime {
     }
 }
 
-fn finish_bucket_request(cx: &mut Context, number: u64, reply: ObjectReply) {
+pub(crate) fn finish_bucket_request(cx: &mut Context, number: u64, reply: ObjectReply) {
     if let Some(access) = cx.link.bucket() {
         access.link.log.complete(number, reply, cx.clock.now());
     }

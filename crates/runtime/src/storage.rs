@@ -16,6 +16,8 @@ use std::time::Duration;
 
 use dayfly_common::storage::LoadedValues;
 
+pub use self::compaction::ReplicaSource;
+use self::object_client::ObjectClient;
 use self::objects::Objects;
 use self::saves::SaveQueue;
 pub use self::saves::{STATE_DROPPED, SaveRequest};
@@ -24,6 +26,7 @@ use self::values::Values;
 use crate::context::{Context, Phase};
 use crate::deltas::Deltas;
 use crate::event::HeldOutput;
+use crate::settings::DataLocation;
 
 /// Why output cannot wait for a save.
 pub const NOT_LOADED: &str = "the replica has stopped or dropped its state";
@@ -37,13 +40,13 @@ pub enum Storage {
 
 impl Storage {
     pub fn new(cx: &mut Context) -> Result<Self, String> {
-        Ok(match cx.settings.data_bucket().map(|url| cx.settings.locate_bucket(url)).transpose()? {
-            Some((location, credentials)) => {
-                Self::Data(Box::new(SaveQueue::new(Objects::new(location, credentials, cx.clock.random()), cx)))
+        Ok(match &cx.settings.data {
+            Some(DataLocation::Bucket(url)) => {
+                let signer = cx.settings.native.is_none().then(|| cx.settings.locate_bucket(url)).transpose()?;
+                let client = ObjectClient::new(url, signer, cx.clock.random());
+                Self::Data(Box::new(SaveQueue::new(Objects::new(client), cx)))
             }
-            None if cx.settings.confirm_rules.can_store && !cx.settings.is_on_demand() => {
-                Self::Data(Box::new(SaveQueue::new(Values::new(cx), cx)))
-            }
+            Some(DataLocation::Directory(_)) => Self::Data(Box::new(SaveQueue::new(Values::new(cx), cx))),
             None => Self::on_demand(cx),
         })
     }
@@ -92,13 +95,17 @@ impl Storage {
         self.saves().is_some_and(|saves| saves.loader.is_loaded())
     }
 
+    pub fn is_saving(&self) -> bool {
+        self.saves().is_some_and(|saves| !saves.is_idle())
+    }
+
     pub fn is_compacting(&self) -> bool {
         self.saves().is_some_and(|saves| saves.layout.is_compacting())
     }
 
-    /// Returns the reason why the latest save failed.
-    pub fn error(&self) -> Option<&str> {
-        self.saves()?.error.as_deref()
+    /// Returns whether the stored state is damaged, and a bootstrap has yet to make up for it.
+    pub fn is_recovering(&self) -> bool {
+        self.saves().is_some_and(|saves| saves.loader.is_recovering())
     }
 
     /// Returns whether a write is stored before its response even if the client did not ask for
@@ -169,6 +176,10 @@ impl Storage {
         self.saves_mut().into_iter().for_each(|saves| saves.check_reset(cx));
     }
 
+    pub fn note_new_instance(&mut self) {
+        self.saves_mut().into_iter().for_each(|saves| saves.layout.note_new_instance());
+    }
+
     pub fn note_disconnected(&mut self, cx: &mut Context) {
         cx.deltas.drop_frames();
         self.shared().into_iter().for_each(|store| store.missed.note_away(cx.clock.steady()));
@@ -222,7 +233,8 @@ impl Storage {
     pub fn due(&self, cx: &Context) -> Option<Duration> {
         let of_shared = if let Self::Shared(store) = self { store.due(cx, self.is_serving(cx)) } else { None };
         let saves = self.saves()?;
-        [saves.loader.announce_at(), saves.layout.due(self.may_compact(cx)), of_shared].into_iter().flatten().min()
+        let of_layout = saves.layout.due(self.may_compact(cx));
+        [saves.loader.announce_at(), saves.compacting_until, of_layout, of_shared].into_iter().flatten().min()
     }
 
     /// Returns how much longer an instance without other work should take no new requests.

@@ -4,30 +4,33 @@ use std::time::Duration;
 
 use dayfly_amqp::session::SessionEvent;
 use dayfly_common::driving::report_unsent;
+use dayfly_common::http::HostError;
 use dayfly_driver::{BrokerOutcome, SLEEP_MAX, Task, Watch};
 
 use crate::access::AccessControl;
 use crate::clock::millis;
 use crate::context::{Context, DriverTypes, Phase};
 use crate::event::{Event, HeldOutput};
+use crate::failure::FailureKind;
 use crate::host::Host;
 use crate::lifecycle::Lifecycle;
 use crate::lifecycle::on_demand::{self, OnDemandInstance};
 use crate::lifecycle::startup::Startup;
 use crate::link::ClusterLink;
 use crate::open_requests::RequestProgress;
+use crate::output::Output;
 use crate::replica::{Receipt, Verdict};
 use crate::requests::RequestQueue;
 use crate::storage::{SaveRequest, Storage};
 use crate::warnings::Warnings;
 use crate::watches::{self, Watches};
 use crate::webhooks::Webhooks;
-use crate::wit::{Command, Turn};
 use crate::{bucket, routes};
 
 /// Maximum number of passes per `poll`, so that the host can do its I/O in between.
 const PASSES_MAX: usize = 16;
-/// A shorter `poll` still counts as the broker's time, so that timeouts expire under steady load.
+/// A `poll` begins no further pass after this time. A shorter one still counts as the broker's time,
+/// so that timeouts expire under steady load.
 const LONG_WORK: Duration = Duration::from_millis(100);
 
 pub struct Parts {
@@ -59,7 +62,7 @@ impl Parts {
             watches: Watches::new(now.steady),
             webhooks: Webhooks::default(),
             access,
-            startup: Startup::default(),
+            startup: Startup::new(now.steady),
             lifecycle: Lifecycle::default(),
             instance,
             warnings: Warnings::default(),
@@ -67,7 +70,8 @@ impl Parts {
         })
     }
 
-    pub fn poll(&mut self) -> Turn {
+    /// Does the work that is due. Returns the output, and the time until the next `poll`.
+    pub fn poll(&mut self) -> (Vec<Output>, Option<Duration>) {
         self.host.cx.clock.hold();
         let began = self.host.cx.clock.steady();
         let was_paused = self.check_link();
@@ -77,38 +81,40 @@ impl Parts {
             // request, it would run on the empty state instead of waiting for the bootstrap.
             self.step(|it| it.host.cx.status());
         }
-        let is_finished = (0..PASSES_MAX).any(|_| !self.host.cx.commands.is_full() && !self.run_pass());
+        let has_time = |cx: &Context| !cx.commands.is_full() && cx.clock.steady() - began < LONG_WORK;
+        let is_finished = (0..PASSES_MAX).any(|_| has_time(&self.host.cx) && !self.run_pass());
         let cx = &mut self.host.cx;
-        // These come first, because the host releases its sockets on `stopped`.
-        let for_broker = cx.link.remote().map(|link| link.take_commands()).unwrap_or_default();
-        let mut commands = Vec::from_iter(for_broker.into_iter().map(Command::Broker));
         let is_finished = is_finished && !cx.commands.is_full();
-        cx.commands.take_turn(&mut commands);
+        let outputs = cx.commands.take_turn();
         discount_own_work(cx, began);
         let timeout = if is_finished { self.timeout() } else { Some(Duration::ZERO) };
         self.host.cx.has_new_effects = false;
         self.host.cx.clock.release();
-        let timeout_ms = timeout.map(|time| u32::try_from(time.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX));
-        Turn { commands, timeout_ms }
+        (outputs, timeout)
+    }
+
+    /// Keeps the time since the last `poll` from counting as a pause of the process.
+    pub fn note_running(&mut self) {
+        self.stall_detector.expect(Duration::ZERO, self.host.cx.clock.now());
     }
 
     /// Runs the link's timers, and probes it after a pause of the process. Returns whether there
     /// was one.
     fn check_link(&mut self) -> bool {
-        let Context { driver, link, counters, clock, .. } = &mut self.host.cx;
-        let now = clock.now();
+        let now = self.host.cx.clock.now();
         let pause = self.stall_detector.gap(now);
-        pause.filter(|_| driver.is_awake()).into_iter().for_each(|length| counters.note_pause(length));
-        self.stall_detector.expect(Duration::ZERO, now);
-        if let Some(link) = link.remote() {
-            if driver.is_linked() && pause.is_some() {
-                link.probe(millis(now.steady));
-            }
-            link.tick(millis(now.steady));
-            if driver.check_confirms(link.blocked().is_some(), now) {
-                link.fail_unconfirmed(millis(now.steady));
-            }
+        self.note_running();
+        let cx = &mut self.host.cx;
+        if let Some(length) = pause.filter(|_| cx.driver.is_awake()) {
+            cx.counters.note_pause(length);
+            cx.log("info", format!("the process was paused for {:.1} s", length.as_secs_f64()));
         }
+        if cx.driver.is_linked() && pause.is_some() {
+            cx.link.probe(&cx.clock);
+        }
+        // During the first load, the broker's confirms wait with its other events.
+        let sees_confirms = cx.state.phase != Phase::Loading;
+        cx.link.tick(|has_alarm| sees_confirms && cx.driver.check_confirms(has_alarm, now), &cx.clock);
         pause.is_some()
     }
 
@@ -160,6 +166,10 @@ impl Parts {
         while let Some(id) = self.host.open.pop_due_timer(self.host.cx.clock.steady()) {
             self.step(|it| match it.host.open.get(id).map(|open| &open.progress) {
                 Some(&RequestProgress::Waking { until }) => routes::wake::continue_stream(&mut it.host, id, until),
+                Some(&RequestProgress::Applied(Some(disclosure))) => {
+                    it.host
+                        .respond_as_replica(id, HostError::not_stored(disclosure, "the store did not respond in time"));
+                }
                 _ => watches::handle_timer(&mut it.host, id),
             });
         }
@@ -200,7 +210,7 @@ impl Parts {
         let of_link = match &mut self.host.cx.link {
             ClusterLink::Remote(link) => link.next_tick_ms().map(Duration::from_millis),
             ClusterLink::Bucket(access) => access.link.due(&self.host.cx.driver),
-            ClusterLink::Solo(_) => None,
+            ClusterLink::Native(_) | ClusterLink::Solo(_) => None,
         };
         let Host { cx, storage, open } = &self.host;
         let times = [
@@ -226,8 +236,8 @@ impl Parts {
             self.step(|it| it.host.cx.perform_actions());
             let Host { cx, open, .. } = &mut self.host;
             let Some(task) = task else {
-                if let Some(link) = cx.link.remote().filter(|_| !cx.driver.is_reading_log()) {
-                    link.stop_reading_log();
+                if !cx.driver.is_reading_log() {
+                    cx.link.read_log(None, &mut cx.clock);
                 }
                 return;
             };
@@ -244,8 +254,7 @@ impl Parts {
         match task {
             Task::Tick => cx.call(|replica| replica.tick()),
             Task::Wake(until_ms) => cx.call(|replica| replica.wake(until_ms)),
-            Task::Suspend => cx.call(|replica| replica.suspend()),
-            Task::Leave => cx.call(|replica| replica.leave()),
+            Task::Suspend | Task::Leave => self.begin_drain(matches!(task, Task::Leave)),
             Task::Settle(receipts) => settle(cx, &receipts),
             Task::Receive(bodies) => cx.call(|replica| replica.receive(&bodies)),
             Task::Replay(bodies, is_end) => replay(cx, &bodies, is_end),
@@ -257,9 +266,9 @@ impl Parts {
                 let status = cx.status();
                 report_unsent(&mut cx.driver, &status, cx.clock.now());
             }
-            Task::CountServers => cx.link.remote().into_iter().for_each(|link| link.count_servers()),
+            Task::CountServers => cx.link.count_servers(),
             Task::Connect => cx.connect(),
-            Task::Disconnect => cx.link.disconnect(&cx.clock),
+            Task::Disconnect => cx.link.disconnect(cx.driver.freeze_timeout(cx.clock.now()), &cx.clock),
             Task::Retire => {
                 storage.note_disconnected(cx);
                 cx.link.retire(&cx.clock);
@@ -267,18 +276,28 @@ impl Parts {
                     on_demand::warn_of_unsent_writes(&mut self.host);
                 }
             }
-            Task::ReadLog => {
-                cx.link.remote().into_iter().for_each(|link| link.read_log(cx.driver.log_cursor(), cx.clock.random()));
-            }
+            Task::ReadLog => cx.link.read_log(Some(cx.driver.log_cursor()), &mut cx.clock),
             Task::Load => storage.request_load(cx.clock.steady()),
             Task::Save => storage.request_save(SaveRequest::Periodic),
             Task::SaveAll => storage.request_save(SaveRequest::Final),
         }
     }
 
+    fn begin_drain(&mut self, leaves: bool) {
+        // A native host continues its clients' watches itself, possibly on another replica.
+        if self.host.cx.settings.native.is_some() {
+            watches::end_all(&mut self.host);
+            if !leaves {
+                self.queue.requeue_polls();
+            }
+        }
+        self.host.cx.deltas.has_stored_all = false;
+        self.host.cx.call(|replica| if leaves { replica.leave() } else { replica.suspend() });
+    }
+
     /// Passes the broker's events to the driver, and returns whether there were any.
     fn handle_link_events(&mut self) -> bool {
-        if self.host.cx.link.remote().is_some_and(|link| link.take_abandoned()) {
+        if self.host.cx.link.take_abandoned() {
             self.host.cx.driver.abandoned_link();
         }
         let mut has_events = false;
@@ -317,6 +336,9 @@ impl Parts {
             Event::Saved(HeldOutput::Call(call), error) => {
                 self.webhooks.note_saved(&mut host.cx, call, error.as_deref())
             }
+            Event::Saved(HeldOutput::Update(read, response), error) => {
+                self.watches.publish(host, read, error.as_deref().map_or(Ok(response), Err));
+            }
             Event::Saved(output, error) => host.send(output, error.as_deref()),
             Event::CaughtUp(ids) => self.queue.requeue(ids),
             Event::Rejected(id, error) => host.respond(id, error),
@@ -333,7 +355,7 @@ impl Parts {
 
     fn note_linked(&mut self, backlog: u32, servers: u32) {
         let cx = &mut self.host.cx;
-        if cx.link.remote().is_some_and(|link| link.take_log_doubt()) {
+        if cx.link.take_log_doubt() {
             cx.driver.doubt_log();
         }
         cx.counters.traffic.note_connected(backlog as usize, cx.link_error.is_some());
@@ -377,8 +399,8 @@ impl Parts {
 /// Keeps a long `poll`, such as one that merges the database, from counting against the broker.
 fn discount_own_work(cx: &mut Context, began: Duration) {
     let busy = cx.clock.steady() - began;
-    if let Some(link) = cx.link.remote().filter(|_| busy >= LONG_WORK) {
-        link.note_busy(millis(busy));
+    if busy >= LONG_WORK && matches!(cx.link, ClusterLink::Remote(_) | ClusterLink::Native(_)) {
+        cx.link.remote().into_iter().for_each(|link| link.note_busy(millis(busy)));
         cx.driver.note_busy(busy, cx.clock.now());
     }
 }
@@ -400,7 +422,9 @@ fn handle_link_event(host: &mut Host, event: SessionEvent) {
         SessionEvent::LogEnd(cursor) => cx.driver.log_at(Vec::new(), true, cursor),
         SessionEvent::Refused(reason) => cx.events.push_back(Event::Unlinked { reason, is_transient: false }),
         SessionEvent::Broken(reason) => cx.events.push_back(Event::Unlinked { reason, is_transient: true }),
-        SessionEvent::TakenOver => cx.stop(Some(format!("a newer replica named {} has taken over the inbox", cx.name))),
+        SessionEvent::TakenOver => {
+            cx.fail(FailureKind::TakenOver, format!("a newer replica named {} has taken over the inbox", cx.name));
+        }
         SessionEvent::Servers(_) | SessionEvent::Closed => {}
     }
 }
@@ -418,7 +442,7 @@ fn replay(cx: &mut Context, bodies: &[Vec<u8>], is_end: bool) {
     let effects = cx.replica.replay(bodies, is_end);
     match cx.replica.needs_resealing() {
         Ok(_) => cx.take(effects),
-        Err(reason) => cx.stop(Some(reason)),
+        Err(reason) => cx.fail(FailureKind::Data, reason),
     }
 }
 

@@ -4,9 +4,10 @@
 //! Each client gets its first response on its own and subscribes in the same step, so it cannot
 //! miss a change.
 
+mod feed;
 mod reads;
 
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_common::http::HostError;
@@ -15,15 +16,20 @@ use dayfly_common::http::wait::{
 };
 use dayfly_common::settings::table;
 use dayfly_common::watches::ReadId;
-use dayfly_driver::forget_lease;
+use dayfly_driver::{Disclosure, forget_lease};
 
-use self::reads::WatchedReads;
 pub use self::reads::cheap_read;
+use self::reads::{SubscribedRead, WatchedReads};
+use crate::event::HeldOutput;
 use crate::host::Host;
-use crate::message::{PlainResponse, pairs, text};
-use crate::open_requests::{OpenRequest, RequestProgress};
+use crate::message::{PlainResponse, header, pairs, text};
+use crate::open_requests::{OpenRequest, RequestProgress, as_replica};
 use crate::output::SharedEvent;
+use crate::storage::NOT_LOADED;
 use crate::wit::Command;
+
+/// The pause before a subscribed read runs again, if the state that it shows could not be saved.
+const UNSTORED_PAUSE: Duration = Duration::from_secs(1);
 
 pub struct Watches {
     pub reads: WatchedReads,
@@ -56,10 +62,10 @@ impl Watches {
         let Some(open) = host.open.get_mut(id) else { return };
         open.progress = RequestProgress::Polling(response);
         if !is_write {
-            open.read = Some(self.reads.subscribe(&mut host.cx, id, &open.request));
+            open.read = Some(self.reads.subscribe(&mut host.cx, id, &open.request).0);
         } else {
             // The next attempt must ask for a new counter lease.
-            forget_lease(&mut Rc::make_mut(&mut open.request).headers);
+            forget_lease(&mut Arc::make_mut(&mut open.request).headers);
             host.open.blocked_writes.insert(id);
         }
         host.open.set_timer(id, Some(until));
@@ -72,16 +78,34 @@ impl Watches {
         self.reject_excess(host, id);
         let Some(open) = host.open.get_mut(id) else { return };
         if first.status == 200 {
-            // The replica has the session's writes, so the token would only prevent sharing.
-            Rc::make_mut(&mut open.request).headers.retain(|(name, _)| name != "dayfly-after");
+            forget_session(open);
         }
         open.progress = RequestProgress::Streaming { is_paused: false };
-        open.read = Some(self.reads.subscribe(&mut host.cx, id, &open.request));
+        open.read = Some(self.reads.subscribe(&mut host.cx, id, &open.request).0);
         let copied = pairs(&first.headers).filter(|(name, _)| matches!(*name, "dayfly-replica" | "dayfly-complete"));
         let head = PlainResponse::new(200, RETRY).with(STREAM_HEADERS).with(copied);
         host.cx.commands.push(Command::OpenStream(open.with_cors(head).into_wit(id)));
         renew_stream_timer(host, id);
         update_subscriber(host, id, &first);
+    }
+
+    /// Starts a native host's subscription. It shares even its first response.
+    pub fn subscribe(&mut self, host: &mut Host, id: u32) {
+        let (cx, Some(open)) = (&mut host.cx, host.open.get_mut(id)) else { return };
+        // Only a stream's responses do not return a token that is derived from the client's.
+        let has_token = open.waits.stream && header(&open.request.headers, "dayfly-after").is_some();
+        if has_token && cx.check_session(&open.request).is_none() {
+            forget_session(open);
+        }
+        self.reads.collect_changes(cx);
+        let (read, is_stale) = self.reads.subscribe(cx, id, &open.request);
+        (open.progress, open.read) = (RequestProgress::Subscribed, Some(read));
+        let Some(SubscribedRead { feed, .. }) = self.reads.shared.data(read) else { return };
+        let is_new = feed.is_none();
+        feed.get_or_insert_default().join(id, is_stale, &mut cx.commands);
+        if is_new {
+            self.evaluate(host, read);
+        }
     }
 
     fn reject_excess(&self, host: &mut Host, id: u32) {
@@ -105,13 +129,50 @@ impl Watches {
 
     /// Repeats a read for its subscribers.
     fn evaluate(&mut self, host: &mut Host, read: ReadId) {
-        let Some(request) = self.reads.shared.data(read).map(|it| Rc::clone(&it.request)) else { return };
+        let Some(request) = self.reads.shared.data(read).map(|it| Arc::clone(&it.request)) else { return };
         let (began, resets) = (host.cx.clock.steady(), host.cx.state.resets);
         let (response, _) = host.cx.invoke(&request);
-        self.reads.shared.note_evaluated(read, began, host.cx.clock.steady() - began, true);
+        let cost = host.cx.clock.advance() - began;
         // A reset ends every subscription, with the last response from before it.
-        if let Some(shared) = self.reads.shared.data(read).filter(|_| host.cx.state.resets == resets) {
+        let Some(shared) = self.reads.shared.data(read).filter(|_| host.cx.state.resets == resets) else { return };
+        let Some(feed) = &mut shared.feed else {
             shared.subscribers.iter().for_each(|id| update_subscriber(host, *id, &response));
+            return self.reads.shared.note_evaluated(read, began, cost, true);
+        };
+        let is_new = feed.note_evaluated(&response, &mut host.cx.commands);
+        self.reads.shared.note_evaluated(read, began, cost, is_new);
+        if is_new {
+            self.publish_once_stored(
+                host,
+                read,
+                Disclosure::of(&request.method, &request.path, response.status),
+                response,
+            );
+        }
+    }
+
+    fn publish_once_stored(
+        &mut self,
+        host: &mut Host,
+        read: ReadId,
+        disclosure: Option<Disclosure>,
+        response: PlainResponse,
+    ) {
+        if disclosure.is_none() || !host.cx.settings.confirms_stored() {
+            return self.publish(host, read, Ok(response));
+        }
+        self.reads.shared.hold(read);
+        if host.storage.hold(&mut host.cx, HeldOutput::Update(read, response)).is_some() {
+            self.publish(host, read, Err(NOT_LOADED));
+        }
+    }
+
+    /// Sends a response to a read's subscriptions, or the reason why its state was not saved.
+    pub fn publish(&mut self, Host { cx, .. }: &mut Host, read: ReadId, result: Result<PlainResponse, &str>) {
+        self.reads.shared.release(read, result.is_err().then(|| cx.clock.steady() + UNSTORED_PAUSE));
+        let response = result.unwrap_or_else(|it| as_replica(cx, HostError::not_stored(Disclosure::Observation, it)));
+        if let Some(SubscribedRead { subscribers, feed: Some(feed), .. }) = self.reads.shared.data(read) {
+            feed.publish(subscribers, response, &mut cx.commands);
         }
     }
 
@@ -126,6 +187,11 @@ impl Watches {
     }
 }
 
+/// Once the replica has the session's writes, its token would only prevent sharing.
+fn forget_session(open: &mut OpenRequest) {
+    Arc::make_mut(&mut open.request).headers.retain(|(name, _)| name != "dayfly-after");
+}
+
 fn update_subscriber(host: &mut Host, id: u32, response: &PlainResponse) {
     let Some(open) = host.open.get_mut(id) else { return };
     let PlainResponse { status, headers, body } = response;
@@ -137,7 +203,7 @@ fn update_subscriber(host: &mut Host, id: u32, response: &PlainResponse) {
         RequestProgress::Streaming { .. } if ends_stream(*status, headers) => host.close_stream(id),
         RequestProgress::Streaming { is_paused: false } => {
             if let Some(prefix) = event_prefix_if_changed(*status, headers, &mut open.waits.last_event) {
-                host.send_event(id, SharedEvent { prefix, body: Rc::clone(body) });
+                host.send_event(id, SharedEvent { prefix, body: Arc::clone(body) });
             }
         }
         _ => {}
@@ -170,7 +236,9 @@ pub fn end_all(host: &mut Host) {
 fn end(host: &mut Host, id: u32) {
     match host.open.get(id).map(|open| &open.progress) {
         Some(RequestProgress::Polling(latest)) => host.respond_once_stored(id, latest.clone()),
-        Some(RequestProgress::Streaming { .. } | RequestProgress::Waking { .. }) => host.close_stream(id),
-        Some(RequestProgress::Queued | RequestProgress::Applied) | None => {}
+        Some(RequestProgress::Streaming { .. } | RequestProgress::Waking { .. } | RequestProgress::Subscribed) => {
+            host.close_stream(id)
+        }
+        Some(RequestProgress::Queued | RequestProgress::Applied(_)) | None => {}
     }
 }

@@ -2,13 +2,12 @@
 
 use dayfly_common::aws::Credentials;
 use dayfly_common::aws::sigv4::{KeyPair, SignableRequest, sign};
-use dayfly_common::settings::table;
 use http::Uri;
 
 use crate::context::Context;
 use crate::credentials::{Lookup, RoleCredentials};
 use crate::event::HeldOutput;
-use crate::output::PendingOperation;
+use crate::output::{NativeCommand, PendingOperation};
 use crate::replica::{Call, Reply};
 use crate::storage::{NOT_LOADED, Storage};
 use crate::wit::{Command, Fetch, Outcome};
@@ -27,7 +26,7 @@ pub struct Webhooks {
 impl Webhooks {
     /// Starts the calls that the replica has queued, and reports those that have finished.
     pub fn run(&mut self, cx: &mut Context, storage: &mut Storage) {
-        if !cx.settings.values.is_given(&table::TRIGGER_HOSTS) {
+        if cx.settings.trigger_hosts.is_none() {
             return;
         }
         let resets = cx.state.resets;
@@ -66,6 +65,9 @@ impl Webhooks {
     }
 
     fn begin(&mut self, cx: &mut Context, call: Call) {
+        if cx.settings.native.is_some() {
+            return cx.commands.begin(PendingOperation::Webhook(call.id), |id| NativeCommand::Call(id, call));
+        }
         if call.aws_region.is_none() {
             return send(cx, call);
         }

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use dayfly_engine::contract::Response;
+use dayfly_engine::PlainResponse;
 use hyper::body::Bytes;
 
 use super::HttpServerError;
@@ -32,7 +32,7 @@ pub struct Charge {
 
 /// A response shared by many watchers. It is charged once, for as long as any of them holds it.
 pub struct SharedResponse {
-    response: Arc<Response>,
+    response: Arc<PlainResponse>,
     charge: Charge,
 }
 
@@ -70,7 +70,7 @@ impl Budget {
 
     /// Returns the body of a response that many subscribed clients share, without copying it. The
     /// body counts against the budget only once.
-    pub fn share(self: &Arc<Self>, response: &Arc<Response>) -> Result<Bytes, HttpServerError> {
+    pub fn share(self: &Arc<Self>, response: &Arc<PlainResponse>) -> Result<Bytes, HttpServerError> {
         let mut all = self.lock();
         let shared = match all.get(&address(response)).and_then(Weak::upgrade) {
             Some(shared) => shared,
@@ -90,7 +90,7 @@ impl Budget {
     }
 }
 
-fn address(response: &Arc<Response>) -> usize {
+fn address(response: &Arc<PlainResponse>) -> usize {
     Arc::as_ptr(response).addr()
 }
 
@@ -137,23 +137,12 @@ impl AsRef<[u8]> for SharedBody {
 
 #[cfg(test)]
 mod tests {
-    use dayfly_engine::contract::Effects;
-
     use super::*;
 
     const LARGE: usize = 2 * FREE_BYTES;
 
-    fn response() -> Arc<Response> {
-        let effects = Effects {
-            frames: Vec::new(),
-            next_tick: None,
-            serve_anyone: false,
-            quiet: false,
-            started_anew: false,
-            replay: false,
-            done_with: 0,
-        };
-        Arc::new(Response { status: 200, headers: Vec::new(), body: vec![b'1'; LARGE], after: None, effects })
+    fn response() -> Arc<PlainResponse> {
+        Arc::new(PlainResponse { status: 200, headers: Vec::new(), body: vec![b'1'; LARGE].into() })
     }
 
     #[test]

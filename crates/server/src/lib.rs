@@ -1,8 +1,7 @@
 //! The HTTP server of `dayfly node`, `dayfly up` and the Lambda layer.
 //!
 //! [`HttpServer`] routes requests to a [`ReplicaBackend`], which owns the replicas. [`connection`]
-//! accepts connections and enforces their limits. [`metrics`], [`lifecycle`] and [`warnings`] monitor
-//! the replicas.
+//! accepts connections and enforces their limits. [`metrics`] and [`lifecycle`] monitor the replicas.
 
 mod body;
 mod budget;
@@ -20,7 +19,6 @@ mod server;
 pub mod signals;
 mod socket;
 mod wake;
-pub mod warnings;
 mod watch;
 mod write;
 

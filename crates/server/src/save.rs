@@ -52,9 +52,7 @@ impl From<ForcedSaveError> for HttpServerError {
         match error {
             ForcedSaveError::NoStore => Self::NoStorage,
             ForcedSaveError::Interrupted => not_yet(&error.to_string()),
-            ForcedSaveError::Store(error) => {
-                Self::NotReady { code: "not_stored", message: format!("the save failed: {}", error.0) }
-            }
+            ForcedSaveError::Store(message) => Self::NotReady { code: "not_stored", message },
         }
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use dayfly_common::http::wait::{
     COMMENT, COMMENT_EVERY, EVENT_END, RETRY, STREAM_HEADERS, WaitOptions, ends_stream, event_prefix_if_changed,
 };
-use dayfly_engine::Watched;
 use dayfly_engine::contract::{self, Request};
+use dayfly_engine::{PlainResponse, Watched};
 use hyper::body::Bytes;
 use hyper::http::{HeaderName, HeaderValue, Response};
 use tokio::sync::mpsc;
@@ -70,7 +70,7 @@ async fn retry<H: ReplicaBackend>(
                 slot.budget.check()?;
             }
             // The session's writes may have arrived, so that a timeout is no longer an error.
-            response = (*update).clone();
+            response = (*update).clone().into();
             if is_result {
                 return Ok(response);
             }
@@ -84,7 +84,7 @@ async fn retry<H: ReplicaBackend>(
 
 /// Waits for the watch's next response. Returns `None` if the deadline passes, the watch ends or
 /// the server shuts down.
-async fn next(watched: &mut Watched, until: Instant, slot: &ConnectionSlot) -> Option<Arc<contract::Response>> {
+async fn next(watched: &mut Watched, until: Instant, slot: &ConnectionSlot) -> Option<Arc<PlainResponse>> {
     tokio::select! {
         update = timeout_at(until, watched.next()) => update.ok().flatten(),
         () = slot.shutdown() => None,
@@ -112,7 +112,7 @@ pub async fn stream<H: ReplicaBackend>(
         None => None,
     };
     if let Some((first, _)) = begun.as_ref().filter(|(first, _)| ends_stream(first.status, &first.headers)) {
-        return Ok(response_of((**first).clone()));
+        return Ok(response_of((**first).clone().into()));
     }
     // Buffer one event for a slow client. Changes in the meantime are coalesced into the latest.
     let (events, body) = mpsc::channel(1);
@@ -171,14 +171,14 @@ struct ClientEventStream<H> {
 }
 
 impl<H: ReplicaBackend> ClientEventStream<H> {
-    fn hold(&mut self, response: &Arc<contract::Response>) -> Result<(), HttpServerError> {
+    fn hold(&mut self, response: &Arc<PlainResponse>) -> Result<(), HttpServerError> {
         self.held = None;
         self.held = (response.body.len() > FREE_BYTES).then(|| self.budget.share(response)).transpose()?;
         Ok(())
     }
 
     /// Sends events until the client disconnects or no replica can serve the watch.
-    async fn run(mut self, begun: Option<(Arc<contract::Response>, Watched)>) {
+    async fn run(mut self, begun: Option<(Arc<PlainResponse>, Watched)>) {
         if self.events.send(Bytes::from_static(RETRY)).await.is_err() {
             return;
         }
@@ -213,7 +213,7 @@ impl<H: ReplicaBackend> ClientEventStream<H> {
 
     /// Sends a response as an event, unless the client already has it. Returns whether the stream
     /// continues.
-    async fn send_event(&mut self, response: &Arc<contract::Response>) -> bool {
+    async fn send_event(&mut self, response: &Arc<PlainResponse>) -> bool {
         if self.hold(response).is_err() {
             return false;
         }
@@ -224,7 +224,7 @@ impl<H: ReplicaBackend> ClientEventStream<H> {
         };
         let parts = match self.held.clone() {
             Some(body) => vec![start.into(), body, Bytes::from_static(EVENT_END)],
-            None => vec![[&start, &response.body, EVENT_END].concat().into()],
+            None => vec![[&start, &response.body[..], EVENT_END].concat().into()],
         };
         for part in parts {
             if self.events.send(part).await.is_err() {

@@ -27,7 +27,6 @@ use crate::lifecycle::{
 use crate::metrics::MetricsLog;
 use crate::platform::{Extension, InvokeEvent};
 use crate::response::{self, ResponseFormat};
-use crate::warnings::WarningLog;
 
 /// The shortest time for which the replica promises its peers to stay awake: enough to start,
 /// respond and have the broker confirm its writes. The replica still freezes earlier if the
@@ -62,7 +61,6 @@ pub struct LambdaHost {
     closed: Option<HostError>,
     linger: Linger,
     metrics: Option<MetricsLog>,
-    warnings: WarningLog,
     /// Whether the Lambda extension is running, which stops Lambda from freezing the process right
     /// after a response.
     lingers: AtomicBool,
@@ -75,8 +73,8 @@ impl LambdaHost {
     pub fn new(manager: ReplicaManager, gate: Option<Gate>, linger: Linger) -> Self {
         let (lingers, lingers_until_ms) = (AtomicBool::new(false), AtomicU64::new(0));
         let completed_ids = watch::Sender::new(VecDeque::new());
-        let (metrics, warnings) = (MetricsLog::new(manager.settings()), WarningLog::default());
-        Self { manager, gate, closed: None, linger, metrics, warnings, lingers, lingers_until_ms, completed_ids }
+        let metrics = MetricsLog::new(manager.settings());
+        Self { manager, gate, closed: None, linger, metrics, lingers, lingers_until_ms, completed_ids }
     }
 
     /// Sets the response to callers that IAM has not identified.
@@ -370,12 +368,12 @@ impl LambdaHost {
         self.finish_invocation(invoked).await;
     }
 
-    /// Logs the replica's warnings and metrics, before it is frozen.
+    /// Logs the replica's metrics, before it is frozen.
     async fn report_state(&self, deadline: Instant) {
         let report = async {
-            let Some(running) = self.manager.running().await else { return };
-            self.warnings.check(&running).await;
-            if let Some(metrics) = &self.metrics {
+            if let Some(metrics) = &self.metrics
+                && let Some(running) = self.manager.running().await
+            {
                 metrics.report_state(&running).await;
             }
         };

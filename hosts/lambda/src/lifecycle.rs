@@ -3,9 +3,8 @@
 //! The replica is started by the first event, because Lambda may clone state that is initialised
 //! earlier. It stays awake for as long as invocations allow, and is replaced if it stops.
 
-use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dayfly_common::short::has_urgent_work;
@@ -16,9 +15,9 @@ use dayfly_engine::{
     Runtime, StartError, SystemWorld,
 };
 use serde_json::Value;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tracing::{info, warn};
+use tracing::warn;
 
 use crate::environment::LambdaSettings;
 
@@ -53,24 +52,18 @@ pub struct ReplicaManager {
     start_failure: std::sync::Mutex<Option<String>>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct RunningReplica {
     pub replica: Replica,
-    started: Instant,
-    bootstrap_ms: Arc<OnceLock<u64>>,
 }
 
 impl RunningReplica {
     pub fn bootstrap_ms(&self) -> Option<u64> {
-        self.bootstrap_ms.get().copied()
+        self.replica.report().bootstrap_time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
     }
 
     pub fn is_frozen(&self) -> bool {
         self.replica.report().phase == Phase::Frozen
-    }
-
-    fn record_bootstrap_time(&self) {
-        self.bootstrap_ms.get_or_init(|| u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX));
     }
 
     /// Waits until the replica is frozen or has stopped. Returns `false` if `until` passes first.
@@ -142,12 +135,7 @@ impl RunningReplica {
     /// Waits up to `within` for the bootstrap to finish, and returns whether it did.
     pub async fn wait_complete(&self, within: Duration) -> bool {
         let mut report = self.replica.watch();
-        let is_complete = matches!(timeout(within, report.wait_for(|report| report.complete)).await, Ok(Ok(_)));
-        if is_complete {
-            // The background task that records the bootstrap time may not have run yet.
-            self.record_bootstrap_time();
-        }
-        is_complete
+        matches!(timeout(within, report.wait_for(|report| report.complete)).await, Ok(Ok(_)))
     }
 }
 
@@ -233,24 +221,11 @@ impl ReplicaManager {
             lease: Lease::Granted { first: grant, margin_ms: GRANT_MARGIN_MS },
             ..ReplicaOptions::standing(self.environment.config.clone()).with_durability(&self.environment.durability)
         };
-        let started = Instant::now();
         let replica = self
             .start_or_continue(options)
             .await
             .map_err(|error| ReplicaUnavailable::NoReplica(format!("no replica could be started: {error}")))?;
-        info!(replica = replica.name(), "started");
-        tokio::spawn(log_connection_errors(replica.name().to_owned(), replica.news()));
-        tokio::spawn(log_checkpoint_errors(replica.name().to_owned(), replica.news()));
-        let running = RunningReplica { replica, started, bootstrap_ms: Arc::new(OnceLock::new()) };
-        let (mut report, bootstrap_ms) = (running.replica.watch(), Arc::downgrade(&running.bootstrap_ms));
-        tokio::spawn(async move {
-            // This task exits when the replica stops, and holds no reference that keeps it alive.
-            if report.wait_for(|report| report.complete).await.is_ok()
-                && let Some(bootstrap_ms) = bootstrap_ms.upgrade()
-            {
-                bootstrap_ms.get_or_init(|| u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX));
-            }
-        });
+        let running = RunningReplica { replica };
         // `grant` sets how long the replica stays awake, and was already passed at startup. Send it
         // again because this call waits until the replica is awake.
         if !running.replica.grant(grant).await {
@@ -333,33 +308,6 @@ impl ReplicaManager {
             }
             running.warn_about_unsent_writes();
         }
-    }
-}
-
-/// Logs why the replica cannot reach the broker, whenever the reason changes.
-async fn log_connection_errors(replica: String, mut reports: watch::Receiver<Report>) {
-    let mut logged = None;
-    while let Ok(report) = reports.wait_for(|report| report.unlinked != logged).await {
-        logged.clone_from(&report.unlinked);
-        match &logged {
-            Some(reason) => warn!(replica, "not connected to the broker: {reason}"),
-            None => info!(replica, "reconnected"),
-        }
-    }
-}
-
-/// Logs checkpoint store errors until the replica stops.
-async fn log_checkpoint_errors(replica: String, mut reports: watch::Receiver<Report>) {
-    let mut logged = 0;
-    while let Ok(report) = reports.wait_for(|report| report.vault_errors > logged).await {
-        logged = report.vault_errors;
-        warn!(replica, "stored state: {}", report.vault_error.as_deref().unwrap_or_default());
-    }
-}
-
-impl fmt::Debug for RunningReplica {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RunningReplica").field("replica", &self.replica).field("started", &self.started).finish()
     }
 }
 

@@ -18,7 +18,6 @@ mod logging;
 mod metrics;
 mod platform;
 mod response;
-mod warnings;
 
 use std::env;
 use std::path::PathBuf;

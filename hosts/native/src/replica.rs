@@ -93,7 +93,7 @@ pub fn bucket(values: &SettingValues) -> anyhow::Result<Option<Arc<dyn Objects>>
     let bucket = Bucket::open_with(url, values.text(&CLUSTER), &StoreSettings::new(values)?)
         .map_err(|reason| values.reject(&DATA, &reason))?;
     let bucket: Arc<dyn Objects> = Arc::new(bucket);
-    run_on_this_thread(|_| async { Ok(archive::probe(Arc::clone(&bucket)).await?) })?;
+    run_on_this_thread(|_| async { Ok(archive::probe(&*bucket).await?) })?;
     Ok(Some(bucket))
 }
 

@@ -104,15 +104,12 @@ mod tests {
 
     #[test]
     fn only_the_broker_is_required() {
-        let RuntimeSettings { shared, confirm_rules, .. } = read(&[("broker", "amqp://h")]).expect("defaults").runtime;
-        assert_eq!((shared.cluster.as_str(), confirm_rules.default), ("local", Confirmation::new(true, true)));
-        assert_eq!(
-            (shared.frame_bytes, shared.retention_ms, shared.durability.log_bytes),
-            (65_536, 7_200_000, 512 << 20)
-        );
+        let RuntimeSettings { config, confirm_rules, .. } = read(&[("broker", "amqp://h")]).expect("defaults").runtime;
+        assert_eq!((config.cluster.as_str(), confirm_rules.default), ("local", Confirmation::new(true, true)));
+        assert_eq!((config.frame_bytes, config.retention_ms, config.log_bytes), (65_536, 7_200_000, 512 << 20));
         let given = [("broker", " amqp://h "), ("confirm", "store"), ("repair_kib", "16384"), ("zone", "")];
-        let RuntimeSettings { values, shared, confirm_rules, .. } = read(&given).expect("settings").runtime;
-        assert_eq!((values.text(&table::BROKER), shared.repair_bytes), ("amqp://h", 16 << 20));
+        let RuntimeSettings { values, config, confirm_rules, .. } = read(&given).expect("settings").runtime;
+        assert_eq!((values.text(&table::BROKER), config.repair_bytes), ("amqp://h", 16 << 20));
         assert_eq!(confirm_rules.default, Confirmation::new(false, true));
     }
 

@@ -1,6 +1,6 @@
 //! Checks that the `spin.toml` template declares the same variables and defaults as the guest.
 
-use dayfly_common::settings::{SPIN, render, table};
+use dayfly_common::settings::{ReplicaSettings, SPIN, render, table};
 use dayfly_spin::settings::SpinSettings;
 
 /// Renders the manifest template. Placeholders that these tests do not need are left in.
@@ -16,7 +16,7 @@ fn manifest_defaults_match_guest_defaults() {
     let broker = |name: &str| (name == "broker").then(|| "amqp://broker".to_owned());
     let effective = |SpinSettings { runtime, broker }| {
         let values = table::used_by(SPIN).map(|setting| runtime.values.get(setting).map(|it| it.0.to_string()));
-        (values.collect::<Vec<_>>(), runtime.shared, runtime.provider, broker)
+        (values.collect::<Vec<_>>(), ReplicaSettings::new(&runtime.values).ok(), runtime.provider, broker)
     };
     let defaults = SpinSettings::read(broker).map(effective).expect("only the broker is required");
     for name in variables.keys() {

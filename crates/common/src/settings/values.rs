@@ -70,6 +70,11 @@ pub struct SettingValues {
 }
 
 impl SettingValues {
+    /// Returns values in which no setting is set or has a default.
+    pub fn none(host: &'static str) -> Self {
+        Self { host, values: BTreeMap::new() }
+    }
+
     /// Reads and validates a host's settings. `lookup` is called with each name of a setting until
     /// it returns a value.
     pub fn read(

@@ -53,18 +53,10 @@ pub trait ObjectBackend: fmt::Display {
     fn random(&self) -> u64;
 }
 
-/// Checks access to the store by listing, writing, reading and deleting a test object.
-///
-/// # Errors
-/// Returns the error of the first request that fails.
-pub async fn probe(objects: &impl ObjectBackend) -> Result<(), String> {
-    // Name the test object like an expired compaction claim (a marker that a replica is
-    // compacting). Replicas delete expired claims, so a leftover test object is cleaned up.
-    let key = object::claim([0, objects.random()]);
-    objects.list().await?;
-    objects.put(key.clone(), Vec::new()).await?;
-    objects.get(key.clone(), 0).await?;
-    objects.delete(key).await
+/// Returns the key of an object that tests access to the store. It looks like an expired claim for a
+/// compaction, so replicas delete it if it is left over.
+pub fn probe_key(random: u64) -> String {
+    object::claim([0, random])
 }
 
 /// The receiver of downloaded checkpoint parts.

@@ -74,11 +74,6 @@ impl<K: Clone + Ord, T, I: ClockReading + Sub<Output = Duration>> SharedReadRegi
         self.by_key.get(key).copied()
     }
 
-    /// Returns the reads whose keys match.
-    pub fn select(&self, is_wanted: impl Fn(&K) -> bool) -> Vec<ReadId> {
-        self.reads.iter().filter(|(_, read)| is_wanted(&read.key)).map(|(id, _)| *id).collect()
-    }
-
     /// Returns the host's data for a read, unless the read was removed.
     pub fn data(&mut self, id: ReadId) -> Option<&mut T> {
         self.reads.get_mut(&id).map(|read| &mut read.data)
@@ -138,19 +133,15 @@ impl<K: Clone + Ord, T, I: ClockReading + Sub<Output = Duration>> SharedReadRegi
     }
 
     /// Registers all reads with a new component instance, and schedules them.
-    ///
-    /// # Errors
-    /// Returns the first error of `watch`.
-    pub fn renew<E>(&mut self, mut watch: impl FnMut(&T) -> Result<u64, E>, now: I) -> Result<(), E> {
+    pub fn renew(&mut self, mut watch: impl FnMut(&T) -> u64, now: I) {
         self.unused.clear();
         self.by_watch.clear();
         for (id, read) in &mut self.reads {
-            read.watch = watch(&read.data)?;
+            read.watch = watch(&read.data);
             self.by_watch.insert(read.watch, *id);
         }
-        self.select(|_| true).into_iter().for_each(|id| self.invalidate(id));
+        Vec::from_iter(self.reads.keys().copied()).into_iter().for_each(|id| self.invalidate(id));
         self.checked_at = now;
-        Ok(())
     }
 
     /// Schedules the reads whose watch ids `changes.changed` has returned.

@@ -73,7 +73,7 @@ impl<H: Host> Driver<H> {
 
     pub(super) fn has_caught_up(&self, now: Now) -> bool {
         let is_over = |catch_up| self.caught_up_at(catch_up) <= now.steady;
-        self.catch_up.as_ref().is_none_or(|catch_up| catch_up.remaining == 0 || is_over(catch_up))
+        self.catch_up.as_ref().is_none_or(|it| (it.remaining == 0 && !it.awaits_outcome) || is_over(it))
             && !self.awaits_backlog(now)
     }
 

@@ -8,18 +8,19 @@ use std::time::Duration;
 use super::Driver;
 use crate::host::{Host, Now};
 
+const RECOUNT_EVERY: Duration = Duration::from_millis(200);
+
 #[derive(Debug)]
 pub(super) struct Recount {
-    interval: Duration,
     /// `None` unless the replica is looking for a peer.
     at: Option<Duration>,
 }
 
 impl<H: Host> Driver<H> {
-    /// Yields [`crate::Task::CountServers`] at this interval during a bootstrap. The database must
-    /// also be in a broker log or a shared store, because a peer may only be reconnecting.
-    pub fn recount_servers(&mut self, interval: Duration) {
-        self.recount = Some(Recount { interval, at: None });
+    /// Yields [`crate::Task::CountServers`] periodically during a bootstrap. The database must also
+    /// be in a broker log or a shared store, because a peer may only be reconnecting.
+    pub fn recount_servers(&mut self) {
+        self.recount = Some(Recount { at: None });
     }
 
     pub(super) fn recount_due(&self) -> Option<Duration> {
@@ -29,9 +30,9 @@ impl<H: Host> Driver<H> {
     /// Returns whether a count is due, and schedules the next.
     pub(super) fn take_recount(&mut self, now: Now) -> bool {
         let is_searching = self.is_awake() && self.is_linked() && !self.is_complete() && !self.wants_log;
-        let Some(Recount { interval, at }) = &mut self.recount else { return false };
+        let Some(Recount { at }) = &mut self.recount else { return false };
         let is_due = at.take_if(|at| *at <= now.steady).is_some();
-        *at = is_searching.then(|| at.unwrap_or(now.steady + *interval));
+        *at = is_searching.then(|| at.unwrap_or(now.steady + RECOUNT_EVERY));
         is_searching && is_due
     }
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{BROKER_WAIT, ConnectionPhase, Driver, DriverPhase, millis};
+use super::{BROKER_WAIT, CATCH_UP_MAX, CatchUp, ConnectionPhase, Driver, DriverPhase, millis};
 use crate::host::{BrokerOutcome, Host, Now};
 use crate::policy::Lease;
 use crate::task::{Action, Task};
@@ -168,6 +168,7 @@ impl<H: Host> Driver<H> {
             return EndTurn;
         }
         (self.reload_deadline, self.is_cut_off) = (None, !self.is_linked());
+        self.is_reloading = true;
         Once(Task::Load)
     }
 
@@ -213,6 +214,12 @@ impl<H: Host> Driver<H> {
 
     fn settle(&mut self, now: Now) -> StepOutcome<H> {
         self.report_outage(now);
+        if std::mem::take(&mut self.is_reloading) && self.is_linked() && self.frames.has_stale() && !self.is_polling() {
+            // The frames that were in flight at the reconnect fail now. Until the broker confirms
+            // another, the replica would take that for an outage and serve its checkpoint.
+            let (remaining, until) = (self.catch_up.take().map_or(0, |it| it.remaining), now.steady + CATCH_UP_MAX);
+            self.catch_up = Some(CatchUp { remaining, until, idle_deadline: until, awaits_outcome: true });
+        }
         if self.is_linked() {
             self.receipts.extend(self.frames.fail_stale());
         }

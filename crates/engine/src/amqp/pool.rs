@@ -11,9 +11,9 @@ use lapin::{Channel, Connection};
 use tokio::sync::{Mutex, OnceCell};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::LINKS_MAX;
 use super::endpoint::Endpoint;
 use super::error::BrokerContext;
-use super::LINKS_MAX;
 use crate::broker::{BrokerError, PROBE_MAX};
 
 /// A set of broker connections that are all used for publishing or all for consuming.

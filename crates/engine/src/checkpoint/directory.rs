@@ -1,11 +1,11 @@
-//! The file operations of a data directory. [`dayfly_common::storage`] decides what to store.
+//! The file operations of a data directory. The host runtime decides what to store.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dayfly_common::storage::KeyValueBackend;
+use dayfly_runtime::wit::{Command, Outcome};
 use tokio::sync::broadcast;
 
 use super::lock::DirectoryLock;
@@ -25,13 +25,14 @@ const DELTAS_MAX: usize = 256;
 #[derive(Clone, Debug)]
 pub struct DataDirectory {
     lock: Arc<DirectoryLock>,
-    /// Tells the replicas what the others have stored, so that a write is flushed only once.
+    /// Shows each replica what the others have stored, so that a write is flushed only once.
     pub(crate) deltas: broadcast::Sender<Arc<StoredDelta>>,
 }
 
 #[derive(Debug)]
 pub(crate) struct StoredDelta {
-    pub instance: u64,
+    /// The name of the replica that has stored it.
+    pub replica: String,
     pub chunks: Vec<Vec<u8>>,
 }
 
@@ -83,70 +84,68 @@ impl DataDirectory {
         if cfg!(windows) { Ok(()) } else { File::open(self.path())?.sync_all() }
     }
 
-    /// Omits the file's name, so that a lasting cause is logged only once.
-    fn unwritable(&self, error: io::Error) -> String {
-        failed(self.path(), "cannot be written", &error).0
+    /// Performs a `store-*` command, and blocks meanwhile. Returns its id and its outcome.
+    pub(crate) fn perform(&self, command: Command) -> (u32, Outcome) {
+        // The message omits the file's name, so that one cause is logged only once.
+        let written = |result: io::Result<()>| {
+            result.map(|()| Outcome::Done).map_err(|error| failed(self.path(), "cannot be written", &error))
+        };
+        let (id, result) = match command {
+            Command::StoreList(id) => (id, self.list("")),
+            Command::StoreListIn((id, subdirectory)) => (id, self.list(&subdirectory)),
+            Command::StoreGet((id, key)) => (id, self.get(&key)),
+            Command::StorePut((id, key, value)) => (id, written(self.put(&key, &value))),
+            Command::StoreAppend((id, key, bytes)) => (id, written(self.append(&key, &bytes))),
+            Command::StoreRename((id, from, to)) => (id, written(unless_missing(self.rename(&from, &to)))),
+            Command::StoreDelete((id, key)) => (id, self.delete(&key)),
+            other => unreachable!("a native host does not get {other:?}"),
+        };
+        (id, result.unwrap_or_else(|CheckpointError(reason)| Outcome::Failed(reason)))
     }
-}
 
-/// These calls block, so their futures are ready at once.
-impl KeyValueBackend for DataDirectory {
-    async fn get(&self, key: &str) -> Result<Option<Vec<u8>>, String> {
+    fn get(&self, key: &str) -> Result<Outcome, CheckpointError> {
         let path = self.path().join(key);
         match fs::read(&path) {
             // A broken link stays listed, so reporting it as deleted would repeat the load forever.
-            Err(error) if error.kind() == io::ErrorKind::NotFound && !path.is_symlink() => Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !path.is_symlink() => Ok(Outcome::Done),
             Err(error) => {
-                Err(failed(&path, "cannot be read", &error).0 + ": make it readable, or restore it from a backup")
+                let CheckpointError(reason) = failed(&path, "cannot be read", &error);
+                Err(CheckpointError(reason + ": make it readable, or restore it from a backup"))
             }
-            Ok(value) => Ok(Some(value)),
+            Ok(value) => Ok(Outcome::Value(value)),
         }
     }
 
-    async fn set(&self, key: &str, value: Vec<u8>) -> Result<(), String> {
-        self.put(key, &value).map_err(|error| self.unwritable(error))
-    }
-
-    async fn delete(&self, key: &str) -> Result<(), String> {
+    fn delete(&self, key: &str) -> Result<Outcome, CheckpointError> {
         let path = self.path().join(key);
-        unless_missing(fs::remove_file(&path)).map_err(|error| failed(&path, "cannot be removed", &error).0)?;
+        unless_missing(fs::remove_file(&path)).map_err(|error| failed(&path, "cannot be removed", &error))?;
         if let Some((subdirectory, _)) = key.split_once('/') {
             // This fails until the subdirectory is empty.
             let _ = fs::remove_dir(self.path().join(subdirectory));
         }
-        Ok(())
+        Ok(Outcome::Done)
     }
 
-    async fn keys(&self) -> Result<Vec<String>, String> {
-        self.keys_in("").await
-    }
-
-    async fn keys_in(&self, subdirectory: &str) -> Result<Vec<String>, String> {
-        let unreadable = |error| failed(&self.path().join(subdirectory), "cannot be read", &error).0;
+    fn list(&self, subdirectory: &str) -> Result<Outcome, CheckpointError> {
+        let unreadable = |error| failed(&self.path().join(subdirectory), "cannot be read", &error);
         let mut names = unless_missing(self.names(subdirectory)).map_err(unreadable)?;
         names.retain(|name| !name.ends_with(PARTIAL));
-        Ok(names)
+        Ok(Outcome::Keys(names))
     }
 
-    async fn append(&self, key: &str, bytes: Vec<u8>) -> Result<(), String> {
+    fn append(&self, key: &str, bytes: &[u8]) -> io::Result<()> {
         let path = self.path().join(key);
-        let append = || {
-            let mut file = File::options().append(true).open(&path)?;
-            file.write_all(&bytes)?;
-            file.sync_data()?;
-            fs::metadata(&path).map(drop)
-        };
-        append().map_err(|error| self.unwritable(error))
+        let mut file = File::options().append(true).open(&path)?;
+        file.write_all(bytes)?;
+        file.sync_data()?;
+        fs::metadata(&path).map(drop)
     }
 
-    async fn rename(&self, from: &str, to: &str) -> Result<(), String> {
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let to = self.path().join(to);
-        let rename = || {
-            fs::rename(self.path().join(from), &to)?;
-            File::options().append(true).open(&to)?.sync_data()?;
-            self.flush_names()
-        };
-        unless_missing(rename()).map_err(|error| self.unwritable(error))
+        fs::rename(self.path().join(from), &to)?;
+        File::options().append(true).open(&to)?.sync_data()?;
+        self.flush_names()
     }
 }
 

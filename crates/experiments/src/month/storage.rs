@@ -7,6 +7,8 @@ use std::rc::Rc;
 use dayfly_common::storage::shared::StepStart;
 use dayfly_common::storage::{KeyValueBackend, KeyValueCheckpoints};
 use dayfly_engine::contract;
+use dayfly_runtime::ReplicaSource;
+use dayfly_runtime::replica::Replica;
 use futures_util::FutureExt;
 
 use super::cluster::{MonthCluster, MonthSlot};
@@ -39,20 +41,20 @@ impl MonthStorage {
     /// Stores the changes of the replica in a slot, and takes the steps of compaction that are due.
     pub fn save(&mut self, cluster: &mut MonthCluster, slot: MonthSlot) -> anyhow::Result<()> {
         let state_bytes = cluster.get(slot, "/v1/status")?["store_bytes"].as_u64().unwrap_or(u64::MAX) as usize;
-        let (now_ms, instance) = (cluster.now_ms(), cluster.instance(slot));
-        let saved = instance.save(self.store.version())?;
+        let now_ms = cluster.now_ms();
+        let replica: &mut dyn Replica = cluster.instance(slot);
+        let saved = replica.save(self.store.version());
         self.parts.extend(saved.parts.iter().map(|part| part.key.clone()));
         expect_ready(self.store.store_checkpoint(saved.into()));
-        // A lost instance fails its next call too.
-        self.store.check_outdated(state_bytes, |writers| instance.retired(writers).unwrap_or_default());
+        self.store.check_outdated(state_bytes, |writers| replica.retired(writers));
         while let StepStart::Locked(step) = expect_ready(self.store.begin_step(now_ms)) {
-            let output = instance.build_step(&self.store, step, state_bytes)?.map_err(anyhow::Error::msg)?;
-            expect_ready(self.store.commit_step(output));
+            let output = self.store.build_step(step, &mut ReplicaSource { replica, state_bytes });
+            expect_ready(self.store.commit_step(output.map_err(anyhow::Error::msg)?));
         }
-        for key in instance.retired(&Vec::from_iter(self.parts.clone()))? {
+        for key in replica.retired(&Vec::from_iter(self.parts.clone())) {
             self.parts.remove(&key);
         }
-        Ok(())
+        cluster.instance(slot).lost().map_or(Ok(()), |lost| Err(lost.clone().into()))
     }
 
     pub fn spin_bytes(&self) -> usize {

@@ -8,9 +8,10 @@ use std::time::Duration;
 use dayfly_amqp::Refusal;
 use dayfly_common::settings::table;
 use dayfly_common::storage::LoadedValues;
-use dayfly_driver::{BOOTSTRAP_MS, Backoff, BootstrapFallback, EAGER_WAIT};
+use dayfly_driver::{Backoff, BootstrapFallback, EAGER_WAIT};
 
 use crate::context::{Context, Phase};
+use crate::failure::FailureKind;
 use crate::host::Host;
 use crate::link::ClusterLink;
 use crate::mode;
@@ -18,7 +19,7 @@ use crate::storage::Storage;
 
 #[derive(Default)]
 pub struct Startup {
-    /// When an instance that runs on demand began to start.
+    /// When the replica began to start.
     pub began: Duration,
     /// The bootstrap timeout of a replica that starts once the checkpoint has been read.
     pending_start: Option<u32>,
@@ -30,6 +31,10 @@ pub struct Startup {
 }
 
 impl Startup {
+    pub fn new(began: Duration) -> Self {
+        Self { began, ..Self::default() }
+    }
+
     /// Makes a planned attempt at once.
     pub fn hurry(&mut self) {
         self.retry_at = self.retry_at.and(Some(Duration::ZERO));
@@ -70,8 +75,8 @@ impl Startup {
     pub fn note_connected(&mut self, host: &mut Host, servers: u32) {
         let cx = &mut host.cx;
         cx.state.phase = Phase::Loading;
-        if servers > 0 && cx.settings.shared.durability.log_bytes > 0 {
-            cx.driver.recount_servers(mode::RECOUNT_EVERY);
+        if servers > 0 && cx.settings.has_log() {
+            cx.driver.recount_servers();
         }
         let bootstrap_ms = match cx.link {
             // Connecting to a bucket has loaded the database.
@@ -82,12 +87,14 @@ impl Startup {
                 return self.start_after_load(host, bootstrap_ms);
             }
             ClusterLink::Solo(_) => 0,
-            ClusterLink::Remote(_) => cx.settings.bootstrap_ms(servers, BootstrapFallback::None),
+            ClusterLink::Remote(_) | ClusterLink::Native(_) => {
+                cx.settings.bootstrap_ms(servers, BootstrapFallback::None)
+            }
         };
         // The replica starts before the load, so that it can announce the load to its peers.
         match cx.start_replica(bootstrap_ms) {
             Ok(()) => host.storage.request_load(cx.clock.steady()),
-            Err(reason) => cx.stop(Some(reason)),
+            Err(reason) => cx.fail(FailureKind::Config, reason),
         }
     }
 
@@ -100,7 +107,7 @@ impl Startup {
     pub fn fail_connection(&mut self, host: &mut Host, reason: String, is_transient: bool) {
         if is_transient && host.storage.is_enabled() && !host.cx.state.is_leaving {
             host.note_unlinked(reason);
-            self.start_after_load(host, BOOTSTRAP_MS);
+            self.start_after_load(host, host.cx.settings.config.bootstrap_ms);
         } else if host.cx.settings.is_on_demand() {
             abandon(host, &format!("cannot connect to the broker: {reason}"));
         } else {
@@ -111,7 +118,7 @@ impl Startup {
     fn retry_or_stop(&mut self, host: &mut Host, reason: String, is_transient: bool) {
         let cx = &mut host.cx;
         if !is_transient || !cx.settings.values.switch(&table::RETRY_START) || cx.state.is_leaving {
-            return cx.stop(Some(format!("cannot connect to the broker: {reason}")));
+            return cx.fail(if is_transient { FailureKind::Unreachable } else { FailureKind::Rejected }, reason);
         }
         cx.record_link_error(reason);
         self.retry_at = Some(cx.clock.steady() + self.backoff.pause(cx.clock.jitter()));
@@ -131,18 +138,14 @@ impl Startup {
             let reason = cx.link_error.clone().unwrap_or_default();
             return self.retry_or_stop(host, reason, true);
         }
-        if is_resident
-            && cx.settings.data_bucket().is_none()
-            && !is_empty
-            && cx.settings.shared.durability.log_bytes > 0
-        {
+        if cx.settings.directory().is_some() && !is_empty && cx.settings.has_log() {
             cx.driver.doubt_log();
         }
         let is_unread = loaded.is_err();
         match host.storage.finish_load(cx, loaded, pending_start) {
             Ok(()) => {}
             Err(reason) if !is_resident && is_unread && pending_start.is_some() => abandon(host, &reason),
-            Err(reason) => cx.stop(Some(reason)),
+            Err(reason) => cx.fail(FailureKind::Data, reason),
         }
     }
 }

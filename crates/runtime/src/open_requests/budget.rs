@@ -38,6 +38,10 @@ impl RequestBudget {
         Self { bodies_max, values_max, call_bodies: 0, watch_bodies: 0, held_responses: 0 }
     }
 
+    pub fn without_body_limit(self) -> Self {
+        Self { bodies_max: usize::MAX, ..self }
+    }
+
     /// Charges for a request's body, unless that is too large for now or for good.
     pub fn admit(&mut self, Request { path, body, .. }: &Request, is_watch: bool) -> Result<Charge, HostError> {
         // An import is parsed line by line.

@@ -1,36 +1,35 @@
 //! A key-value backend whose operations are `store-*` commands.
 
-use std::cell::RefCell;
-use std::future::poll_fn;
-use std::rc::Rc;
-use std::task::Poll;
-
 use dayfly_common::storage::KeyValueBackend;
 
-use crate::output::{CommandQueue, OutcomeSlot, PendingOperation};
+use crate::cell::{Shared, Slot};
+use crate::output::{CommandQueue, Output, PendingOperation};
 use crate::wit::{Command, Outcome};
 
 /// Builds a command from its operation id.
-type StoreCommand = Box<dyn FnOnce(u32) -> Command>;
+type StoreCommand = Box<dyn FnOnce(u32) -> Output + Send>;
 
-/// Its futures use no waker: poll them again after filling an [`OutcomeSlot`].
+/// Its futures use no waker: poll them again after an operation has finished.
 #[derive(Clone, Default)]
 pub struct StoreClient {
-    commands: Rc<RefCell<Vec<(StoreCommand, OutcomeSlot)>>>,
+    commands: Shared<Vec<(PendingOperation, StoreCommand)>>,
 }
 
 impl StoreClient {
     /// Queues the commands of the operations that have begun.
     pub fn send(&self, commands: &mut CommandQueue) {
-        for (command, slot) in self.commands.take() {
-            commands.begin(PendingOperation::Store(slot), command);
-        }
+        self.commands.take().into_iter().for_each(|(operation, command)| commands.begin(operation, command));
     }
 
-    pub async fn perform(&self, command: impl FnOnce(u32) -> Command + 'static) -> Outcome {
-        let outcome = OutcomeSlot::default();
-        self.commands.borrow_mut().push((Box::new(command), Rc::clone(&outcome)));
-        poll_fn(|_| outcome.take().map_or(Poll::Pending, Poll::Ready)).await
+    /// Begins an operation, and waits for the result in its slot.
+    pub async fn run<T>(&self, operation: fn(Slot<T>) -> PendingOperation, command: StoreCommand) -> T {
+        let result = Slot::default();
+        self.commands.lock().push((operation(result.clone()), command));
+        result.filled().await
+    }
+
+    pub async fn perform(&self, command: impl FnOnce(u32) -> Command + Send + 'static) -> Outcome {
+        self.run(PendingOperation::Store, Box::new(|id| command(id).into())).await
     }
 }
 

@@ -184,9 +184,12 @@ fn state_bytes(cx: &mut Context) -> usize {
     cx.status()["store_bytes"].as_u64().and_then(|bytes| bytes.try_into().ok()).unwrap_or(usize::MAX)
 }
 
-struct ReplicaSource<'a> {
-    replica: &'a mut dyn Replica,
-    state_bytes: usize,
+/// Supplies a compaction with the state of a replica.
+pub struct ReplicaSource<'a> {
+    /// The replica, which must have the whole database.
+    pub replica: &'a mut dyn Replica,
+    /// The size of its store.
+    pub state_bytes: usize,
 }
 
 impl CompactionSource for ReplicaSource<'_> {

@@ -1,21 +1,20 @@
 //! Operations on a store that run across turns.
 
 use std::pin::Pin;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use dayfly_common::storage::{BundlePart, KeyValueCheckpoints};
+use dayfly_common::storage::{BundlePart, KeyValueCheckpoints, SavedParts};
 
 use super::client::StoreClient;
-use crate::replica::Part;
+use crate::replica::{Part, Saved};
 
-pub type Checkpoints = Rc<KeyValueCheckpoints<StoreClient>>;
-pub type Job<T> = Pin<Box<dyn Future<Output = T>>>;
+pub type Checkpoints = Arc<KeyValueCheckpoints<StoreClient>>;
+pub type Job<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Creates a job that works on a `store`.
-pub fn job<S: 'static, T: 'static>(store: &Rc<S>, work: impl AsyncFnOnce(&S) -> T + 'static) -> Job<T> {
-    let store = Rc::clone(store);
-    Box::pin(async move { work(&store).await })
+pub fn job<S, F: Future + Send + 'static>(store: &Arc<S>, work: impl FnOnce(Arc<S>) -> F) -> Job<F::Output> {
+    Box::pin(work(Arc::clone(store)))
 }
 
 /// Polls a job, and removes it if it has finished.
@@ -29,4 +28,10 @@ pub fn poll_job<T>(job: &mut Option<Job<T>>) -> Option<T> {
 
 pub fn bundle_parts(parts: Vec<Part>) -> Vec<BundlePart> {
     parts.into_iter().map(|Part { key, chunk }| BundlePart { key, chunk }).collect()
+}
+
+impl From<Saved> for SavedParts {
+    fn from(Saved { version, parts }: Saved) -> Self {
+        Self { version, parts: bundle_parts(parts) }
+    }
 }

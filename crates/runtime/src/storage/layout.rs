@@ -29,7 +29,7 @@ pub enum CompactionProgress {
     Failed(String),
 }
 
-pub trait Layout {
+pub trait Layout: Send {
     /// Returns the store's name in messages.
     fn name(&self) -> &'static str;
     /// Returns the name by which a user finds a stored value.
@@ -42,10 +42,12 @@ pub trait Layout {
     fn preserve(&self, _key: &str) {}
     /// Forgets the work on a state that the replica has discarded.
     fn note_reset(&mut self);
+    /// Forgets the state's version, since a new instance of the replica counts differently.
+    fn note_new_instance(&mut self);
 
     /// Begins to store the latest changes, or returns `None` if there are none.
     fn save(&mut self, cx: &mut Context) -> Option<SaveJob>;
-    fn note_saved(&mut self, is_stored: bool, now: Duration);
+    fn note_saved(&mut self, cx: &mut Context, is_stored: bool);
 
     /// Asks for a compaction, if the store needs one. If it `is_awaited`, it begins at once.
     fn request_compaction(&mut self, cx: &Context, is_awaited: bool);

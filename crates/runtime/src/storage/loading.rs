@@ -2,6 +2,7 @@
 //! by the rule in `dayfly_common::storage::recovery`.
 
 use std::time::Duration;
+use std::vec;
 
 use dayfly_common::storage::LoadedValues;
 use dayfly_common::storage::recovery::{self, BootstrappedState};
@@ -12,6 +13,8 @@ use crate::replica::Replica;
 
 /// How often the replica may announce that it is still loading.
 const ANNOUNCE_EVERY: Duration = Duration::from_millis(200);
+/// A resident process merges a load in slices of this length, to serve its other work between them.
+const MERGE_SLICE: Duration = Duration::from_millis(100);
 
 /// Whether the replica's state includes the stored state. A save before that could delete data.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -24,8 +27,16 @@ enum LoadProgress {
     Loaded,
 }
 
+/// What remains to be merged of a load.
+struct Unmerged {
+    /// The chunks with their keys.
+    chunks: vec::IntoIter<(String, Vec<u8>)>,
+    writes: Vec<Vec<u8>>,
+}
+
 #[derive(Default)]
 pub struct Loader {
+    unmerged: Option<Unmerged>,
     progress: LoadProgress,
     /// The values of a load that found damage. They stay unloaded until the bootstrap has finished.
     recovering: Option<LoadedValues>,
@@ -42,7 +53,7 @@ impl Loader {
 
     /// Forgets what was loaded into a state that the replica has discarded.
     pub fn note_reset(&mut self) {
-        self.recovering = None;
+        (self.recovering, self.unmerged) = (None, None);
         if self.is_loaded() {
             self.abandon();
         }
@@ -50,6 +61,10 @@ impl Loader {
 
     pub fn is_loaded(&self) -> bool {
         self.progress == LoadProgress::Loaded
+    }
+
+    pub fn is_merging(&self) -> bool {
+        self.unmerged.is_some()
     }
 
     /// Returns whether the stored state is damaged, and a bootstrap has yet to make up for it.
@@ -68,13 +83,13 @@ impl Loader {
     pub fn announce(&mut self, cx: &mut Context) {
         if self.announce_at().is_some_and(|at| at <= cx.clock.steady()) {
             self.request(cx.clock.steady());
-            if cx.state.has_started {
+            if cx.has_started() {
                 cx.call(|replica| replica.replay(&[], false));
             }
         }
     }
 
-    /// Merges the values of a load, or sets them aside if some are damaged.
+    /// Begins to merge the values of a load, or sets them aside if some are damaged.
     pub fn finish(
         &mut self,
         cx: &mut Context,
@@ -103,9 +118,23 @@ impl Loader {
         layout: &mut (impl Layout + ?Sized),
         loaded: LoadedValues,
     ) -> Result<(), String> {
-        let LoadedValues { parts, deltas, writes, .. } = loaded;
-        for (key, chunk) in parts.into_iter().chain(deltas) {
+        let LoadedValues { mut parts, deltas, writes, .. } = loaded;
+        parts.extend(deltas);
+        self.unmerged = Some(Unmerged { chunks: parts.into_iter(), writes });
+        self.request(cx.clock.steady());
+        self.continue_merge(cx, layout)
+    }
+
+    /// Merges the next slice of a load, if there is one.
+    pub fn continue_merge(&mut self, cx: &mut Context, layout: &mut (impl Layout + ?Sized)) -> Result<(), String> {
+        let Some(Unmerged { mut chunks, writes }) = self.unmerged.take() else { return Ok(()) };
+        let until = (!cx.settings.is_on_demand()).then(|| cx.clock.steady() + MERGE_SLICE);
+        while let Some((key, chunk)) = chunks.next() {
             load_chunk(cx, &chunk, || layout.value_name(&key))?;
+            if until.is_some_and(|until| cx.clock.advance() >= until) {
+                self.unmerged = Some(Unmerged { chunks, writes });
+                return Ok(());
+            }
         }
         cx.clock.advance();
         if !writes.is_empty() {

@@ -1,31 +1,26 @@
 //! The layout of a bucket, which `dayfly_common::storage::archive` defines for all hosts.
 
-use std::cell::Cell;
-use std::future::poll_fn;
-use std::rc::Rc;
-use std::task::Poll;
+use std::sync::Arc;
 use std::time::Duration;
 
-use dayfly_bucket_log::S3Location;
 use dayfly_common::storage::archive::{ObjectCheckpoints, PartSink, ReplicaAccess};
 use dayfly_common::storage::{BundlePart, LoadedValues, SavedParts};
 
 use super::job::{Job, bundle_parts, job, poll_job};
 use super::layout::{CompactionProgress, Layout, Merged, SaveJob};
 use super::object_client::ObjectClient;
+use crate::cell::Slot;
 use crate::context::Context;
-use crate::credentials::CredentialSource;
-use crate::replica::Saved;
 
-/// How long the requests of a load are repeated. Its failure stops the replica.
-const LOAD_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
-/// The same for a save, for which responses or a freeze may be waiting. Once one has failed, the
+/// How long the requests of a load or a shutdown are repeated. There is no later attempt.
+const LAST_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+/// The same for another save, for which responses or a freeze may be waiting. Once one has failed, the
 /// next ones make a single attempt.
 const SAVE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Archive = Rc<ObjectCheckpoints<ObjectClient>>;
+type Archive = Arc<ObjectCheckpoints<ObjectClient>>;
 /// A call of the replica that a cleanup waits for.
-type PendingCall = Rc<Cell<Option<Box<dyn FnOnce(&mut Context)>>>>;
+type PendingCall = Slot<Box<dyn FnOnce(&mut Context) + Send>>;
 
 pub struct Objects {
     client: ObjectClient,
@@ -37,10 +32,14 @@ pub struct Objects {
 }
 
 impl Objects {
-    pub fn new(location: S3Location, credentials: CredentialSource, seed: u64) -> Self {
-        let client = ObjectClient::new(location, credentials, seed);
-        let archive = Rc::new(ObjectCheckpoints::new(client.clone()));
+    pub fn new(client: ObjectClient) -> Self {
+        let archive = Arc::new(ObjectCheckpoints::new(client.clone()));
         Self { client, archive, cleanup: None, call: PendingCall::default(), is_failing: false }
+    }
+
+    fn note_failing(&mut self, is_failing: bool) {
+        self.is_failing = is_failing;
+        self.client.set_retry_timeout(if is_failing { Duration::ZERO } else { SAVE_RETRY_TIMEOUT });
     }
 
     fn is_cleanup_due(&self) -> bool {
@@ -48,7 +47,7 @@ impl Objects {
     }
 
     fn begin_cleanup(&mut self, cx: &mut Context) {
-        let replica = ArchivedReplica { archive: Rc::clone(&self.archive), call: Rc::clone(&self.call) };
+        let replica = ArchivedReplica { archive: Arc::clone(&self.archive), call: self.call.clone() };
         let cleanup = self.archive.begin_cleanup(cx.replica.folding_generation());
         self.cleanup = cleanup.map(|cleanup| job(&self.archive, async move |it| it.clean_up(cleanup, &replica).await));
     }
@@ -66,35 +65,38 @@ impl Layout for Objects {
     fn load(&mut self) -> Job<Result<LoadedValues, String>> {
         // The former archive would skip the objects that it has already read.
         self.abandon_compaction();
-        self.archive = Rc::new(ObjectCheckpoints::new(self.client.clone()));
-        self.client.set_retry_timeout(LOAD_RETRY_TIMEOUT);
+        self.archive = Arc::new(ObjectCheckpoints::new(self.client.clone()));
+        self.client.set_retry_timeout(LAST_RETRY_TIMEOUT);
         job(&self.archive, async |it| it.load().await)
     }
 
-    fn note_merged(&mut self, Merged { version, needs_resealing }: Merged, now: Duration) {
+    fn note_merged(&mut self, Merged { version, needs_resealing }: Merged, _now: Duration) {
         self.archive.note_loaded(version);
         if needs_resealing {
             self.archive.replace_all();
         }
-        self.note_saved(true, now);
+        self.note_failing(false);
     }
 
     fn note_reset(&mut self) {
         self.abandon_compaction();
     }
 
+    fn note_new_instance(&mut self) {
+        self.archive.note_new_instance();
+    }
+
     fn save(&mut self, cx: &mut Context) -> Option<SaveJob> {
-        let Saved { version, parts } = cx.replica.save(self.archive.version());
-        if parts.is_empty() {
+        let changed = SavedParts::from(cx.replica.save(self.archive.version()));
+        if changed.parts.is_empty() {
             return None;
         }
-        let (changed, delta) = (SavedParts { version, parts: bundle_parts(parts) }, cx.replica.take_journal());
+        let delta = cx.replica.take_journal();
         Some(job(&self.archive, async |it| it.append(changed, delta.map(bundle_parts)).await.map(|()| None)))
     }
 
-    fn note_saved(&mut self, is_stored: bool, _now: Duration) {
-        self.is_failing = !is_stored;
-        self.client.set_retry_timeout(if is_stored { SAVE_RETRY_TIMEOUT } else { Duration::ZERO });
+    fn note_saved(&mut self, _cx: &mut Context, is_stored: bool) {
+        self.note_failing(!is_stored);
     }
 
     fn request_compaction(&mut self, cx: &Context, _is_awaited: bool) {
@@ -126,10 +128,13 @@ impl Layout for Objects {
 
     fn begin_pass(&mut self, cx: &Context) {
         self.client.set_time(cx.clock.now());
+        if cx.state.is_leaving {
+            self.client.set_retry_timeout(LAST_RETRY_TIMEOUT);
+        }
     }
 
     fn end_pass(&mut self, cx: &mut Context) {
-        self.client.io().send(&mut cx.commands);
+        self.client.io.send(&mut cx.commands);
     }
 
     fn due(&self, _may_compact: bool) -> Option<Duration> {
@@ -144,11 +149,14 @@ struct ArchivedReplica {
 
 impl ArchivedReplica {
     /// The job is dropped if the replica discards its state, so it never sees such a result.
-    async fn call<T: 'static>(&self, call: impl FnOnce(&mut Context) -> T + 'static) -> Result<T, String> {
-        let result = Rc::new(Cell::new(None));
-        let slot = Rc::clone(&result);
-        self.call.set(Some(Box::new(move |cx| slot.set(Some(call(cx))))));
-        Ok(poll_fn(|_| result.take().map_or(Poll::Pending, Poll::Ready)).await)
+    async fn call<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&mut Context) -> T + Send + 'static,
+    ) -> Result<T, String> {
+        let result = Slot::default();
+        let slot = result.clone();
+        self.call.fill(Box::new(move |cx| slot.fill(call(cx))));
+        Ok(result.filled().await)
     }
 }
 
@@ -168,7 +176,7 @@ impl ReplicaAccess for ArchivedReplica {
     }
 
     async fn snapshot(&self) -> Result<(Vec<BundlePart>, Vec<String>), String> {
-        let archive = Rc::clone(&self.archive);
+        let archive = Arc::clone(&self.archive);
         self.call(move |cx| {
             let unsaved = cx.replica.save(archive.version()).parts.into_iter().map(|part| part.key).collect();
             (bundle_parts(cx.replica.save(0).parts), unsaved)

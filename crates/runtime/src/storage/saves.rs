@@ -1,16 +1,23 @@
 //! The queue of loads and saves that every store has, and the output that waits for them.
 
 use std::mem::take;
+use std::time::Duration;
 
 use dayfly_common::storage::{DeltaStamp, LoadedValues};
+use dayfly_driver::Lease;
 
 use super::job::{Job, poll_job};
 use super::layout::{CompactionProgress, Layout, SaveJob};
 use super::loading::Loader;
 use crate::context::Context;
 use crate::event::{Event, HeldOutput};
+use crate::failure::FailureKind;
 
 pub const STATE_DROPPED: &str = "the replica dropped its state after a long freeze";
+/// How long a freeze waits for a compaction. No request is served meanwhile.
+const FREEZE_COMPACTION_MAX: Duration = Duration::from_secs(5);
+/// The same for a shutdown. Many supervisors kill a process after 30 s.
+const SHUTDOWN_COMPACTION_MAX: Duration = Duration::from_secs(20);
 
 /// A request to store the whole state.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,8 +39,6 @@ enum Waiter {
 /// Runs one load or save at a time, so that a crash leaves no gap, and a compaction beside it.
 pub struct SaveQueue<L: Layout + ?Sized = dyn Layout> {
     pub loader: Loader,
-    /// The reason why the latest save failed.
-    pub error: Option<String>,
     /// Whether the driver waits for its last save before a freeze or shutdown.
     pub is_final: bool,
     /// The stamp of this instance's latest delta.
@@ -46,6 +51,8 @@ pub struct SaveQueue<L: Layout + ?Sized = dyn Layout> {
     waiters: Vec<Waiter>,
     /// The saves that wait for the compaction, so that a key rotation has a known end.
     compacting: Vec<SaveRequest>,
+    /// When they stop waiting, if one of them is the last before a freeze or shutdown.
+    pub compacting_until: Option<Duration>,
     /// The number of the replica's resets that have been handled.
     resets: u64,
     pub layout: L,
@@ -55,7 +62,6 @@ impl<L: Layout> SaveQueue<L> {
     pub fn new(layout: L, cx: &Context) -> Self {
         Self {
             loader: Loader::default(),
-            error: None,
             is_final: false,
             last_stamp: None,
             load: None,
@@ -63,6 +69,7 @@ impl<L: Layout> SaveQueue<L> {
             saving: Vec::new(),
             waiters: Vec::new(),
             compacting: Vec::new(),
+            compacting_until: None,
             resets: cx.state.resets,
             layout,
         }
@@ -70,8 +77,8 @@ impl<L: Layout> SaveQueue<L> {
 }
 
 impl<L: Layout + ?Sized> SaveQueue<L> {
-    fn is_idle(&self) -> bool {
-        self.load.is_none() && self.save.is_none()
+    pub fn is_idle(&self) -> bool {
+        self.load.is_none() && self.save.is_none() && !self.loader.is_merging()
     }
 
     pub fn hold(&mut self, output: HeldOutput) {
@@ -132,7 +139,7 @@ impl<L: Layout + ?Sized> SaveQueue<L> {
             return false;
         }
         match self.loader.recover(cx, &mut self.layout) {
-            Err(reason) => cx.stop(Some(reason)),
+            Err(reason) => cx.fail(FailureKind::Data, reason),
             Ok(()) => {
                 // The journal lacks the recovered data, so no delta may be stored before a
                 // checkpoint.
@@ -163,18 +170,26 @@ impl<L: Layout + ?Sized> SaveQueue<L> {
         self.save.is_none()
     }
 
-    /// Continues the load or save. Returns whether it has finished.
+    /// Continues the load or save. Returns whether it has made progress.
     pub fn poll(&mut self, cx: &mut Context) -> bool {
+        if self.loader.is_merging() {
+            let merged = self.loader.continue_merge(cx, &mut self.layout);
+            merged.unwrap_or_else(|reason| cx.fail(FailureKind::Data, self.load_error(&reason)));
+            return true;
+        }
         if let Some(loaded) = poll_job(&mut self.load) {
             cx.events.push_back(Event::Loaded(loaded));
             return true;
         }
         let Some(result) = poll_job(&mut self.save) else { return false };
         cx.deltas.is_behind = result.is_err();
-        self.layout.note_saved(result.is_ok(), cx.clock.steady());
+        self.layout.note_saved(cx, result.is_ok());
         match result {
             Ok(stamp) => {
-                (self.error, self.last_stamp) = (None, stamp.or(self.last_stamp.take()));
+                if matches!(cx.deltas.last_save.replace(Ok(())), Some(Err(_))) {
+                    cx.log("warn", "state is being saved again");
+                }
+                self.last_stamp = stamp.or(self.last_stamp.take());
                 self.release_saved(cx);
             }
             Err(reason) => self.fail_save(cx, reason),
@@ -190,7 +205,7 @@ impl<L: Layout + ?Sized> SaveQueue<L> {
 
     fn fail_save(&mut self, cx: &mut Context, reason: String) {
         cx.counters.store_errors += 1;
-        if self.error.replace(reason.clone()).is_none() {
+        if !matches!(cx.deltas.last_save.replace(Err(reason.clone())), Some(Err(_))) {
             cx.log("error", format!("cannot save the state to {}: {reason}", self.layout.name()));
         }
         // Another attempt would double the wait for a store that does not respond.
@@ -210,14 +225,17 @@ impl<L: Layout + ?Sized> SaveQueue<L> {
         }
     }
 
-    /// Continues a save whose changes are stored. A resident replica may have no successor to
-    /// leave a compaction to, so its last save waits as a forced one does.
+    /// Continues a save whose changes are stored.
     fn continue_with_compaction(&mut self, cx: &mut Context, request: SaveRequest) {
         let waits = match request {
             SaveRequest::Periodic => false,
-            SaveRequest::Final => !cx.settings.shares_store() && self.is_whole(cx),
-            SaveRequest::Forced(_) => true,
+            SaveRequest::Final => self.is_whole(cx) && (!self.compacting.is_empty() || may_be_last(cx)),
+            SaveRequest::Forced(_) => self.is_whole(cx),
         };
+        if request == SaveRequest::Final {
+            let limit = if cx.state.is_leaving { SHUTDOWN_COMPACTION_MAX } else { FREEZE_COMPACTION_MAX };
+            (cx.deltas.has_stored_all, self.compacting_until) = (true, waits.then(|| cx.clock.steady() + limit));
+        }
         self.layout.request_compaction(cx, waits);
         if waits {
             self.compacting.push(request);
@@ -256,19 +274,38 @@ impl<L: Layout + ?Sized> SaveQueue<L> {
     }
 
     fn finish_if_compacted(&mut self, cx: &mut Context) -> bool {
-        !self.layout.is_compacting() && self.finish_compacting_saves(cx, None)
+        if !self.layout.is_compacting() {
+            return self.finish_compacting_saves(cx, None);
+        }
+        if !cx.clock.take_due(&mut self.compacting_until) {
+            return false;
+        }
+        // The state is stored, and the compaction continues when the replica wakes.
+        self.compacting.retain(|request| *request != SaveRequest::Final);
+        self.finish_save_request(cx, SaveRequest::Final, None);
+        self.finish_compacting_saves(cx, Some("the replica was suspended before the compaction had finished"));
+        true
     }
 
     fn fail_compaction(&mut self, cx: &mut Context, reason: &str) {
         self.layout.abandon_compaction();
+        cx.counters.store_errors += 1;
         cx.log("warn", format!("cannot compact {}: {reason}", self.layout.name()));
         self.finish_compacting_saves(cx, Some(reason));
     }
 
     /// Returns whether any save has waited for the compaction.
     fn finish_compacting_saves(&mut self, cx: &mut Context, error: Option<&str>) -> bool {
+        self.compacting_until = None;
         let requests = take(&mut self.compacting);
         requests.iter().for_each(|request| self.finish_save_request(cx, *request, error));
         !requests.is_empty()
     }
+}
+
+/// Returns whether there may be no other replica to leave a compaction to. The instances of a
+/// shared store have successors, and so have the replicas that a process freezes itself.
+fn may_be_last(cx: &Context) -> bool {
+    let is_emulated = matches!(cx.settings.policy.lease, Lease::Invoked { .. }) && !cx.state.is_leaving;
+    !(cx.settings.shares_store() || is_emulated && cx.settings.directory().is_some())
 }

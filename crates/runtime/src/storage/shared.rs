@@ -171,7 +171,7 @@ impl SharedStore {
 /// A batch that no response waits for is always sent. Running peers do not read the store, and this
 /// instance may be dropped right after the response.
 fn send_write_batch(cx: &mut Context) {
-    let is_due = cx.driver.unanswered() == 0 || cx.settings.shared.burst_ms <= SHORT_BURST_MS;
+    let is_due = cx.driver.unanswered() == 0 || cx.settings.config.burst_ms <= SHORT_BURST_MS;
     if is_due && cx.driver.is_awake() {
         cx.call(|replica| replica.send_burst());
     }

@@ -1,17 +1,20 @@
 //! The layout of a directory or a key-value store.
 
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
-use dayfly_common::settings::table;
-use dayfly_common::storage::{BundlePart, KeyValueCheckpoints, LoadedValues, SavedParts};
+use dayfly_common::storage::{BundlePart, KeyValueCheckpoints, LoadedValues};
 
 use super::client::StoreClient;
 use super::compaction::Compaction;
 use super::job::{Checkpoints, Job, bundle_parts, job};
 use super::layout::{CompactionProgress, Layout, Merged, SaveJob};
 use crate::context::Context;
-use crate::replica::{Part, Saved};
+use crate::output::NativeCommand;
+use crate::replica::Part;
+
+/// A larger delta is not passed on to the other replicas of the process.
+const SHARED_BYTES_MAX: usize = 256 << 10;
 
 pub struct Values {
     client: StoreClient,
@@ -19,17 +22,25 @@ pub struct Values {
     pub compaction: Compaction,
     /// The path of the directory, or `None` for a key-value store.
     directory: Option<String>,
+    /// The chunks of the delta that is being stored, for the other replicas of a native host.
+    shared_delta: Option<Vec<Vec<u8>>>,
 }
 
 impl Values {
     pub fn new(cx: &mut Context) -> Self {
         // Keys must never repeat, even if the replica restarts under the same name.
         let (client, instance) = (StoreClient::default(), format!("{:016x}", cx.clock.random()));
-        let (cluster, is_shared) = (&cx.settings.shared.cluster, cx.settings.shares_store());
+        let (cluster, is_shared) = (&cx.settings.config.cluster, cx.settings.shares_store());
         let open = if is_shared { KeyValueCheckpoints::new } else { KeyValueCheckpoints::in_directory };
-        let checkpoints = Rc::new(open(client.clone(), cluster, &instance));
-        let directory = cx.settings.values.text_given(&table::DATA).filter(|_| !is_shared).map(str::to_owned);
-        Self { client, compaction: Compaction::new(Rc::clone(&checkpoints)), checkpoints, directory }
+        let checkpoints = Arc::new(open(client.clone(), cluster, &instance));
+        let directory = cx.settings.directory().map(str::to_owned);
+        Self {
+            client,
+            compaction: Compaction::new(Arc::clone(&checkpoints)),
+            checkpoints,
+            directory,
+            shared_delta: None,
+        }
     }
 
     /// The journal has a part for each writer. Every new instance of a shared store loads them, and
@@ -72,7 +83,11 @@ impl Layout for Values {
     }
 
     fn note_reset(&mut self) {
-        self.compaction = Compaction::new(Rc::clone(&self.checkpoints));
+        self.compaction = Compaction::new(Arc::clone(&self.checkpoints));
+    }
+
+    fn note_new_instance(&mut self) {
+        self.checkpoints.note_version(0);
     }
 
     fn save(&mut self, cx: &mut Context) -> Option<SaveJob> {
@@ -80,17 +95,21 @@ impl Layout for Values {
         let delta = cx.replica.take_journal().filter(|_| !cx.deltas.is_behind);
         cx.deltas.is_behind = delta.is_none();
         let Some(parts) = delta else {
-            let Saved { version, parts } = cx.replica.save(self.checkpoints.version());
-            let changed = SavedParts { version, parts: bundle_parts(parts) };
+            let changed = cx.replica.save(self.checkpoints.version()).into();
             return Some(job(&self.checkpoints, async |it| it.store_checkpoint(changed).await.map(|()| None)));
         };
         let (parts, is_complete) = (self.delta_parts(cx, parts), cx.driver.is_complete());
+        let bytes: usize = parts.iter().map(|part| part.chunk.len()).sum();
+        let is_shared = cx.settings.native.is_some() && (1..=SHARED_BYTES_MAX).contains(&bytes);
+        self.shared_delta = is_shared.then(|| parts.iter().map(|part| part.chunk.clone()).collect());
         (!parts.is_empty()).then(|| job(&self.checkpoints, async move |it| it.store_delta(parts, is_complete).await))
     }
 
-    fn note_saved(&mut self, is_stored: bool, now: Duration) {
+    fn note_saved(&mut self, cx: &mut Context, is_stored: bool) {
+        let delta = self.shared_delta.take();
         if is_stored {
-            self.compaction.note_saved(now);
+            delta.into_iter().for_each(|chunks| cx.commands.push(NativeCommand::StoredDelta(chunks)));
+            self.compaction.note_saved(cx.clock.steady());
         }
     }
 

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::mem::take;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_common::watches::{ReadId, SharedReadRegistry};
 
+use super::feed::Feed;
 use crate::context::Context;
 use crate::message::{self, header};
 use crate::replica::Request;
@@ -15,9 +16,11 @@ use crate::replica::Request;
 const CHEAP_READ: &str = "/v1/data/-/-";
 
 pub struct SubscribedRead {
-    pub request: Rc<Request>,
+    pub request: Arc<Request>,
     /// The ids of the requests.
     pub subscribers: BTreeSet<u32>,
+    /// Present if those requests are a native host's subscriptions.
+    pub feed: Option<Feed>,
 }
 
 pub struct WatchedReads {
@@ -37,21 +40,23 @@ impl WatchedReads {
         Self { shared: SharedReadRegistry::new(now), subscribers: 0, tracked, outdated, checked_ms: 0 }
     }
 
-    pub fn subscribe(&mut self, cx: &mut Context, id: u32, request: &Rc<Request>) -> ReadId {
+    /// Returns the shared read, and whether its result may have changed since it last ran.
+    pub fn subscribe(&mut self, cx: &mut Context, id: u32, request: &Arc<Request>) -> (ReadId, bool) {
         let key = sharing_key(request);
         let read = self.shared.find(&key).unwrap_or_else(|| {
-            let shared = SubscribedRead { request: Rc::clone(request), subscribers: BTreeSet::new() };
+            let shared = SubscribedRead { request: Arc::clone(request), subscribers: BTreeSet::new(), feed: None };
             self.shared.insert(key, &request.path, cx.replica.watch(request), shared, cx.clock.steady())
         });
-        if self.shared.data(read).is_some_and(|shared| shared.subscribers.insert(id)) {
-            self.shared.subscribe(read);
-            self.subscribers += 1;
-        }
-        read
+        let is_new = self.shared.data(read).is_some_and(|shared| shared.subscribers.insert(id));
+        self.subscribers += usize::from(is_new);
+        (read, !is_new || self.shared.subscribe(read))
     }
 
     pub fn unsubscribe(&mut self, cx: &mut Context, id: u32, read: ReadId) {
-        if self.shared.data(read).is_some_and(|shared| shared.subscribers.remove(&id)) {
+        if let Some(shared) = self.shared.data(read)
+            && shared.subscribers.remove(&id)
+        {
+            shared.feed.iter_mut().for_each(|feed| feed.leave(id));
             self.shared.unsubscribe(read);
             self.subscribers -= 1;
         }

@@ -14,7 +14,6 @@ use dayfly_runtime::{ClockSource, CredentialSource, HostPlatform, HostRuntime, P
 use serde_json::Value;
 
 use super::disk::Disk;
-use super::instance::WasmtimeReplica;
 
 const START_MS: u64 = 1_800_000_000_000;
 const RESPONSE_TIMEOUT_MS: u64 = 600_000;
@@ -68,7 +67,7 @@ impl Host {
         let (clock, seed) = (VirtualClock::at_ms(now_ms), SEEDS.fetch_add(2, Ordering::Relaxed));
         let instance = COMPONENT.instantiate(VirtualWorld::new(clock.clone(), seed)).expect("a slot is free");
         let clocks = Clocks(clock.clone(), Rng::new(seed + 1));
-        let runtime = HostRuntime::new(settings(), WasmtimeReplica(instance), clocks).expect("it starts");
+        let runtime = HostRuntime::new(settings(), instance, clocks).expect("it starts");
         let (responses, operations) = Default::default();
         let mut host = Self { disk, responses, is_disk_stalled: false, runtime, clock, operations, requests: 0 };
         let status = host.call("GET", "/v1/keys", "");

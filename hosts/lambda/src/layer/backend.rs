@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use dayfly_common::http::HostError;
 use dayfly_engine::contract::{Request, Response};
 use dayfly_engine::{Replica, Watched, error_response};
 use dayfly_server::metrics::{self, Exposition, ResponseCounts};
@@ -199,7 +198,7 @@ impl ReplicaBackend for LayerBackend {
         };
         let Some(at) = self.timeout_at_ms() else { return result };
         let replica = || self.replicas().pop().map(|it| it.name().to_owned()).unwrap_or_default();
-        let mut response = result.unwrap_or_else(|error| error_response(&replica(), &HostError::from(error)));
+        let mut response = result.unwrap_or_else(|error| error_response(&replica(), error.into()));
         if response.status == 503 {
             let left_ms = at.saturating_sub(now_ms() + DEADLINE_MARGIN_MS);
             response.headers.push((TIME_LEFT_HEADER.to_owned(), left_ms.to_string()));

@@ -54,7 +54,7 @@ impl NodeBackend {
         self.0.replica.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub async fn status(&self) -> Option<StatusMetrics> {
+    async fn status(&self) -> Option<StatusMetrics> {
         metrics::status_within(&self.replica(), STATUS_MAX).await
     }
 

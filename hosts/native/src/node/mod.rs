@@ -18,7 +18,6 @@ use dayfly_engine::{
 };
 use dayfly_server::signals::Signals;
 use dayfly_server::{ConnectionLimits, HttpServer, ResponseSender, connection};
-use dayfly_server::{lifecycle, warnings};
 use serde_json::json;
 use tokio::sync::watch;
 use tracing::level_filters::LevelFilter;
@@ -138,9 +137,7 @@ async fn node(
             replica_threads.spawn(async move { Replica::start(&runtime, broker, SystemWorld, options).await });
         // A join error is not expected: the task does not panic, and is cancelled only when its
         // runtime shuts down.
-        let replica = starting.await.context("the replica could not be started")?.map_err(replica::start_failure)?;
-        replica_threads.spawn(lifecycle::follow(replica.clone(), |_| {}));
-        anyhow::Ok(replica)
+        starting.await.context("the replica could not be started")?.map_err(replica::start_failure)
     };
     let mut replica = tokio::select! {
         started = start(options.clone()) => started?,
@@ -164,10 +161,6 @@ async fn node(
 
     let (shutdown_sender, shutdown_receiver) = watch::channel(false);
     let backend = NodeBackend::new(replica.clone(), values.number(&REQUEST_BACKLOG) as usize);
-    tokio::spawn(warnings::follow({
-        let backend = backend.clone();
-        async move || backend.status().await.into_iter().collect()
-    }));
     let connections = ConnectionLimits::of(values);
     let server = HttpServer::new(backend.clone(), replica::origin_policy(values, &listener)?, gate);
     let serving = tokio::spawn(connection::serve(listener, server, connections, sender, shutdown_receiver));

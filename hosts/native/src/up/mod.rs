@@ -12,7 +12,6 @@ use clap::Args;
 use dayfly_engine::{Runtime, SystemWorld, World};
 use dayfly_local_cluster::{LocalClusterBackend, LocalKeeper, LocalPlatform, STARTUP_NOTICE_DELAY, StatusLinePrinter};
 use dayfly_server::signals::Signals;
-use dayfly_server::warnings;
 use dayfly_server::{ConnectionLimits, HttpServer, connection};
 use serde_json::json;
 use tokio::sync::watch;
@@ -156,10 +155,6 @@ async fn up(
                 // Keep running even if status lines can no longer be written, for example to a
                 // closed pipe.
                 tokio::spawn(async move { drop(reporter.report().await) }),
-                tokio::spawn(warnings::follow({
-                    let platform = Arc::clone(&platform);
-                    async move || platform.statuses().await.into_iter().map(|(_, status)| status).collect()
-                })),
             ];
             let outcome = tokio::select! {
                 () = signals.first() => Ok(true),
