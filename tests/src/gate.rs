@@ -298,18 +298,6 @@ impl Link for GatedLink {
         })
     }
 
-    fn try_next(&mut self) -> Option<LinkEvent> {
-        if let Some(event) = self.injected_event() {
-            return Some(event);
-        }
-        loop {
-            let event = self.inner.try_next()?;
-            if let Some(event) = self.filter_event(event) {
-                return Some(event);
-            }
-        }
-    }
-
     fn backlog(&self) -> usize {
         self.inner.backlog()
     }

@@ -22,9 +22,9 @@
 //! [`SessionLink`] runs one session after another, over a socket or an AMQP library, and can keep a
 //! connection open while the process is frozen.
 //!
-//! Unlike the native hosts, this client publishes and consumes on one connection. During a memory
-//! alarm the broker stops reading from a connection that has published, so acknowledgements are not
-//! processed and the messages are redelivered to the next session.
+//! During a memory alarm the broker stops reading from a connection that has published. If the host
+//! consumes on that connection too, its acknowledgements are not processed, and the messages are
+//! redelivered to the next session.
 
 mod address;
 mod addresses;
@@ -133,9 +133,10 @@ pub struct AmqpSession {
     unlimited: DeliveryLimit,
     /// Whether the broker log was missing at connection time. `take_absent_log` clears the flag.
     log_was_absent: bool,
-    /// Whether a message has come from another broker, and whether the host has been told so.
+    /// Whether a message has come from another broker.
     is_federated: bool,
-    is_federation_reported: bool,
+    /// The messages for the host to log.
+    warnings: Vec<String>,
     /// The partially received message, per channel.
     contents: [MessageAssembly; CHANNELS],
     outbox: SessionOutbox,
@@ -149,6 +150,8 @@ pub struct AmqpSession {
     last_tag: u64,
     anyone: AnyoneConsumer,
     log_read: LogReadState,
+    /// The size of the messages in this pass over the log.
+    log_read_bytes: u64,
     /// Set while the inbox is being deleted, so that the cancellation of its consumer is expected.
     deleting_inbox: bool,
     /// The reason why the broker has blocked publishing, or `None` if it has not.
@@ -182,7 +185,7 @@ impl AmqpSession {
             unlimited: DeliveryLimit::default(),
             log_was_absent: false,
             is_federated: false,
-            is_federation_reported: false,
+            warnings: Vec::new(),
             contents: Default::default(),
             outbox: SessionOutbox::new(),
             ack_tracker: AckTracker::default(),
@@ -191,6 +194,7 @@ impl AmqpSession {
             last_tag: 0,
             anyone: AnyoneConsumer::Idle { wanted: false },
             log_read: LogReadState::Closed,
+            log_read_bytes: 0,
             deleting_inbox: false,
             blocked: None,
             backlog: 0,
@@ -201,11 +205,9 @@ impl AmqpSession {
         }
     }
 
-    /// Returns a warning for the host to log if a message has come from another broker, at most
-    /// once per session.
-    pub fn take_federation_warning(&mut self) -> Option<&'static str> {
-        let is_due = self.is_federated && !std::mem::replace(&mut self.is_federation_reported, true);
-        is_due.then_some(crate::FEDERATION_WARNING)
+    /// Returns a warning for the host to log, such as that the broker has truncated its log.
+    pub fn take_warning(&mut self) -> Option<String> {
+        self.warnings.pop()
     }
 
     /// Takes the bytes that the host must write to the socket next.

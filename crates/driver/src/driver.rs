@@ -126,7 +126,6 @@ struct CatchUp {
 ///     settle: Duration::from_secs(2),
 ///     prompt: true,
 ///     save_every: Duration::ZERO,
-///     log_over_link: false,
 /// };
 /// let now = Now { wall: Duration::from_secs(1_000), steady: Duration::ZERO };
 /// let mut driver = Driver::<MyHost>::new(policy, now);
@@ -419,9 +418,7 @@ impl<H: Host> Driver<H> {
             // During an outage, waiting for further attempts would delay every invocation.
             *timeout = now.steady;
         }
-        if self.policy.log_over_link {
-            self.log.stop();
-        }
+        self.log.stop();
         if let DriverPhase::Draining(drain) = &mut self.phase {
             drain.needs_leave_message = false;
         }

@@ -145,7 +145,4 @@ pub struct Policy {
     pub prompt: bool,
     /// Interval between checkpoints while awake. Zero saves only before freezing or leaving.
     pub save_every: Duration,
-    /// Whether the broker log is read over the same connection as the replica's other traffic, so
-    /// that a disconnect aborts the read.
-    pub log_over_link: bool,
 }

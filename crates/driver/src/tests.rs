@@ -66,7 +66,6 @@ const POLICY: Policy = Policy {
     settle: Duration::from_secs(2),
     prompt: false,
     save_every: Duration::ZERO,
-    log_over_link: false,
 };
 
 const STANDING: Lease = Lease::Standing { lease_ms: 10_000 };
@@ -589,18 +588,16 @@ fn log_is_read_while_replay_is_requested() {
 
 #[test]
 fn log_read_restarts_on_reconnect() {
-    for log_over_link in [false, true] {
-        let mut rig = Rig::with(Policy { log_over_link, ..POLICY });
-        rig.driver.linked(0, rig.now());
-        rig.driver.begin(rig.now());
-        rig.effects.replay = true;
-        assert_eq!(rig.turn(), ["wake 1010000", "read log"]);
-        rig.driver.unlinked(0.0, rig.now());
-        rig.advance(50);
-        assert_eq!(rig.driver.is_reading_log(), !log_over_link);
-        rig.driver.linked(0, rig.now());
-        assert_eq!(rig.turn(), ["reconnected", "tick", "read log"]);
-    }
+    let mut rig = Rig::with(POLICY);
+    rig.driver.linked(0, rig.now());
+    rig.driver.begin(rig.now());
+    rig.effects.replay = true;
+    assert_eq!(rig.turn(), ["wake 1010000", "read log"]);
+    rig.driver.unlinked(0.0, rig.now());
+    rig.advance(50);
+    assert!(!rig.driver.is_reading_log());
+    rig.driver.linked(0, rig.now());
+    assert_eq!(rig.turn(), ["reconnected", "tick", "read log"]);
 }
 
 #[test]

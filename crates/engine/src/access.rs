@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dayfly_common::jwks::{JwksCache, JwksStep, WAIT_MS, load_error};
 use dayfly_common::settings::{JwksSource, ProviderSettings};
+use dayfly_runtime::replica::Replica as _;
 
 use crate::contract::{Pass, Request, Response};
 use crate::instance::{Instance, not_started};
@@ -90,13 +91,6 @@ impl Gate {
         }
     }
 
-    /// Like [`Self::authorize`], but fails instead of fetching keys. On an error the request must
-    /// be rejected.
-    pub fn check(&self, request: &Request) -> Result<Result<Pass, Response>, Lost> {
-        let (checked, step) = lock(&self.0).check(request)?;
-        (step == JwksStep::Proceed).then_some(checked).ok_or_else(|| not_started(load_error("call `Gate::authorize`")))
-    }
-
     /// Starts a fetch. The task records its own result, since the client may disconnect meanwhile.
     fn spawn_fetch(&self, provider: &mut GateProvider) -> tokio::task::JoinHandle<()> {
         provider.cache.begin_fetch(system_now_ms());
@@ -116,7 +110,8 @@ fn lock(state: &Mutex<AccessGateState>) -> MutexGuard<'_, AccessGateState> {
 impl AccessGateState {
     fn check(&mut self, request: &Request) -> Result<(Result<Pass, Response>, JwksStep), Lost> {
         let checked = self.call(|instance| instance.check(request))?;
-        let verified = if self.provider.is_some() { self.call(|instance| instance.provider_verified())? } else { None };
+        let verified =
+            if self.provider.is_some() { self.call(|it| it.checked(|it| it.provider_verified()))? } else { None };
         let step = match self.provider.as_ref().zip(verified) {
             Some((provider, is_verified)) => provider.cache.step(is_verified, system_now_ms()),
             None => JwksStep::Proceed,
@@ -126,7 +121,7 @@ impl AccessGateState {
 
     fn finish_fetch(&mut self, fetched: Result<String, String>) -> Result<(), String> {
         let result = fetched.and_then(|json| {
-            self.call(|instance| instance.set_jwks(&json)).map_err(|lost| lost.to_string())??;
+            self.call(|it| it.checked(|it| it.set_jwks(&json))).map_err(|lost| lost.to_string())??;
             Ok(json)
         });
         if let Some(provider) = &mut self.provider {
@@ -149,9 +144,10 @@ impl AccessGateState {
         if let Some(provider) = &self.provider {
             // The runtime skips this call if it has no keys, but `Instance::check` depends on it.
             instance.set_keys(self.runtime.keys())?;
-            instance.set_provider(&provider.settings)?;
+            let ProviderSettings { issuer, audiences, rules, claim, .. } = &provider.settings;
+            instance.checked(|it| it.set_provider(issuer, audiences, rules, claim.as_deref()))?.map_err(not_started)?;
             if let Some(json) = provider.cache.jwks() {
-                instance.set_jwks(json)?.map_err(not_started)?;
+                instance.checked(|it| it.set_jwks(json))?.map_err(not_started)?;
             }
         }
         Ok(instance)

@@ -1,5 +1,5 @@
-//! The interface between a host and a message broker, implemented by the in-process [`crate::Bus`]
-//! and by the AMQP client for RabbitMQ.
+//! The interface between a host and a message broker. The in-process [`crate::Bus`] offers a
+//! [`Link`], and RabbitMQ a [`Transport`] for the host runtime's AMQP session.
 //!
 //! A broker serves one cluster. It has:
 //!
@@ -13,36 +13,33 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::time::Duration;
 
 use bytes::Bytes;
+use dayfly_amqp::Refusal;
+use dayfly_amqp::session::{BrokerAddress, LinkSettings, SessionLink, TransportCommand, TransportEvent};
 
 pub use crate::broker_error::BrokerError;
 use crate::bucket_broker::BucketBroker;
 use crate::contract::{Frame, Receipt};
 
-pub use dayfly_amqp::{LogCursor, LogPosition, Source};
+pub use dayfly_amqp::Source;
 pub use dayfly_driver::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX};
+
+const NOT_IN_PROCESS: &str = "the broker is not in this process";
 
 /// A boxed future, for async methods of trait objects.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The message broker of one cluster, shared by all replicas in a process.
 pub trait Broker: Send + Sync {
-    /// Connects a replica. Declares or reuses its inbox, and starts consuming the inbox and the
-    /// `combiner` queue, which holds deltas to merge and rebroadcast. If an older link is consuming
-    /// that inbox, the older link fails with [`BrokerError::TakenOver`].
-    fn attach(&self, attachment: Attachment) -> BoxFuture<'_, Result<Box<dyn Link>, BrokerError>>;
-
-    /// Returns the bucket, if this is one. A replica then uses that instead of a [`Link`].
-    fn bucket(&self) -> Option<&BucketBroker> {
+    /// Returns the settings and the transport of a replica's session, if this is RabbitMQ.
+    fn session(&self, _attachment: Attachment) -> Option<(LinkSettings, Box<dyn Transport>)> {
         None
     }
 
-    /// Returns the number of fully bootstrapped replicas that consume the shared `anyone` request
-    /// queue, or `None` if unknown.
-    fn servers(&self) -> BoxFuture<'_, Option<usize>> {
-        Box::pin(std::future::ready(None))
+    /// Returns the bucket, if this is one.
+    fn bucket(&self) -> Option<&BucketBroker> {
+        None
     }
 
     /// Creates the broker log if it is missing. If the broker has no streams, it is used without a
@@ -51,23 +48,51 @@ pub trait Broker: Send + Sync {
         Box::pin(std::future::ready(Ok(LogCreation::Existed)))
     }
 
-    /// Returns whether a broker log is configured but the log or the named inbox is missing.
-    ///
-    /// Call this before [`Broker::attach`], which creates both. A missing inbox counts because it
-    /// suggests that the broker lost its data, even if another replica has since recreated the log.
-    fn may_have_lost_log<'a>(&'a self, _inbox: Option<&'a str>) -> BoxFuture<'a, Result<bool, BrokerError>> {
-        Box::pin(std::future::ready(Ok(false)))
+    /// Connects a replica to an in-process broker. Declares or reuses its inbox, and starts
+    /// consuming that and the `combiner` queue. If an older link is consuming the inbox, it fails
+    /// with [`BrokerError::TakenOver`].
+    fn attach(&self, _attachment: Attachment) -> BoxFuture<'_, Result<Box<dyn Link>, BrokerError>> {
+        Box::pin(std::future::ready(Err(BrokerError::Refused(NOT_IN_PROCESS.to_owned()))))
     }
 
-    /// Opens the broker log at its oldest message, or returns [`BrokerError::Refused`] if the
-    /// cluster has no log or the broker rejects the read. No link is needed, and any number of
-    /// readers may be open.
-    fn read_log(&self) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>>;
+    /// Returns the number of consumers of an in-process broker's `anyone` queue.
+    fn servers(&self) -> u32 {
+        0
+    }
 
-    /// Like [`Broker::read_log`], but may skip the messages before `cursor`, and those that a later
-    /// snapshot covers. The default implementation skips nothing.
-    fn read_log_from(&self, _cursor: LogCursor) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>> {
-        self.read_log()
+    /// Opens an in-process broker's log at its oldest message, unless it has none.
+    fn read_log(&self) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>> {
+        Box::pin(std::future::ready(Err(BrokerError::Refused(NOT_IN_PROCESS.to_owned()))))
+    }
+}
+
+/// Performs the commands of an AMQP session with a client library.
+pub trait Transport: Send {
+    /// Begins a command without waiting.
+    fn perform(&mut self, command: TransportCommand);
+
+    /// Waits for the next input for the session. This method is cancel safe.
+    fn next(&mut self) -> BoxFuture<'_, TransportInput>;
+}
+
+/// What a [`Transport`] has to report.
+pub enum TransportInput {
+    /// The result of `connect`: the node and the event `opened`, or why there is no connection.
+    Connected(Result<(Box<BrokerAddress>, TransportEvent), Refusal>),
+    /// Events of the connection, in order.
+    Events(Vec<TransportEvent>),
+}
+
+impl TransportInput {
+    pub(crate) fn report(self, session: &mut SessionLink, now_ms: u64) {
+        match self {
+            Self::Connected(Ok((address, opened))) => {
+                session.note_address(*address);
+                session.handle([opened], now_ms);
+            }
+            Self::Connected(Err(refusal)) => session.fail(refusal, now_ms),
+            Self::Events(events) => session.handle(events, now_ms),
+        }
     }
 }
 
@@ -88,19 +113,8 @@ pub trait LogReader: Send {
     /// Returns the next batch of messages, oldest first, or `None` from the end of the log onwards.
     ///
     /// A batch has at most [`BATCH_MESSAGES_MAX`] messages and, unless it is a single message, at
-    /// most [`BATCH_BYTES_MAX`] bytes. It is empty if only the cursor has moved. After an error,
-    /// the log must be opened again.
+    /// most [`BATCH_BYTES_MAX`] bytes.
     fn next(&mut self) -> BoxFuture<'_, Result<Option<Vec<Bytes>>, BrokerError>>;
-
-    /// Returns where a later read can continue after the batches so far.
-    fn cursor(&self) -> LogCursor {
-        LogCursor::default()
-    }
-
-    /// Returns how many of the needed messages the broker had trimmed, or 0 if unknown.
-    fn dropped(&self) -> u64 {
-        0
-    }
 }
 
 /// The parameters with which a replica connects to the broker.
@@ -112,8 +126,8 @@ pub struct Attachment {
     pub retention_ms: u64,
 }
 
-/// A replica's connection to the broker. Dropping it at any time requeues its unacknowledged
-/// messages and keeps the inbox.
+/// A replica's connection to an in-process broker. Dropping it at any time requeues its
+/// unacknowledged messages and keeps the inbox.
 pub trait Link: Send {
     /// Publishes frames in order without waiting. Each outcome arrives later as
     /// [`LinkEvent::Settled`]. The replica bounds the number of frames in flight by rejecting
@@ -128,43 +142,9 @@ pub trait Link: Send {
     /// completes.
     fn next(&mut self) -> BoxFuture<'_, LinkEvent>;
 
-    /// Returns the next event if one is ready, as a non-blocking [`Link::next`].
-    fn try_next(&mut self) -> Option<LinkEvent>;
-
     /// Returns the number of messages that the broker reported in the inbox on connecting. A waking
     /// replica processes that many before it serves requests.
     fn backlog(&self) -> usize;
-
-    /// Checks that the broker responds within `PROBE_MAX`. If it does not, the next event is
-    /// [`LinkEvent::Broken`].
-    ///
-    /// Call this after the process was paused, since the connection may have died without any
-    /// error. This method is cancel safe. The default implementation does nothing.
-    fn probe(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(std::future::ready(()))
-    }
-
-    /// Returns the reason if the broker is currently blocking publishers, for example because of a
-    /// memory or disk alarm. Frames published meanwhile are settled once the block is lifted.
-    fn blocked(&self) -> Option<String> {
-        None
-    }
-
-    /// Returns whether the broker has announced that it reads nothing from publishers, so that a
-    /// new connection would not help.
-    fn has_alarm(&self) -> bool {
-        self.blocked().is_some()
-    }
-
-    /// Drops a link on which the broker confirms nothing, so that the next one does not share its
-    /// connection. Returns the reason to report.
-    fn abandon(self: Box<Self>) -> BrokerError {
-        dayfly_amqp::Refusal::unconfirmed("the broker").into()
-    }
-
-    /// Sets where the replica's last complete pass over the broker log ended. A snapshot that the
-    /// replica completes lets later readers start there.
-    fn set_replayed(&mut self, _position: Option<LogPosition>) {}
 
     /// Acknowledges the deliveries with these tags. Unknown tags are ignored.
     fn acknowledge(&mut self, tags: &[u64]);
@@ -189,9 +169,6 @@ pub enum LinkEvent {
     Broken(BrokerError),
 }
 
-/// Timeout of [`Link::probe`].
-pub(crate) const PROBE_MAX: Duration = Duration::from_secs(2);
-
 /// A message delivered by the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
@@ -208,13 +185,5 @@ pub struct Delivery {
 impl Broker for BucketBroker {
     fn bucket(&self) -> Option<&BucketBroker> {
         Some(self)
-    }
-
-    fn attach(&self, _: Attachment) -> BoxFuture<'_, Result<Box<dyn Link>, BrokerError>> {
-        Box::pin(std::future::ready(Err(BrokerError::Refused(format!("{self} has no queues")))))
-    }
-
-    fn read_log(&self) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>> {
-        Box::pin(std::future::ready(Err(BrokerError::Refused(format!("{self} has no broker log")))))
     }
 }

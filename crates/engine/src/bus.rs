@@ -18,10 +18,9 @@ use crate::broker::{
     Attachment, BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, BoxFuture, Broker, BrokerError, Link, LinkEvent, LogReader, Source,
 };
 use crate::contract::Frame;
-use crate::world::VirtualClock;
 
 pub use dayfly_common::memory_broker::MemoryBrokerLimits as BusConfig;
-use state::{BusClock, BusState, LinkId, Queues};
+use state::{BusState, LinkId, Queues};
 
 /// Fault injection settings for the in-process broker. Probabilities range from 0 to 1 and default
 /// to 0.
@@ -33,10 +32,6 @@ pub struct Faults {
     pub drop: f64,
     /// Probability that a copy of a frame is delivered twice.
     pub duplicate: f64,
-    /// Probability that a copy of a frame is delayed, which reorders it.
-    pub delay: f64,
-    /// Maximum delay of a delayed copy in milliseconds.
-    pub delay_ms_max: u64,
     /// Probability that a publish is reported as failed. Half of those frames are delivered anyway.
     pub fail: f64,
 }
@@ -44,24 +39,10 @@ pub struct Faults {
 /// Statistics of the in-process broker since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BusStats {
-    /// Current number of inboxes.
-    pub inboxes: usize,
-    /// Number of frames published.
-    pub published: u64,
-    /// Total size of the published frames in bytes.
-    pub published_bytes: u64,
-    /// Number of messages delivered, including redeliveries.
-    pub delivered: u64,
-    /// Total size of the delivered messages in bytes.
-    pub delivered_bytes: u64,
     /// Number of messages dropped from full inboxes.
     pub dropped: u64,
     /// Number of inboxes deleted after being unused for the retention period.
     pub expired_inboxes: u64,
-    /// Number of frames reported as unroutable.
-    pub unroutable: u64,
-    /// Number of frames reported as failed.
-    pub failed: u64,
     /// Current number of messages in the broker log.
     pub log_messages: usize,
     /// Current size of the message bodies in the broker log, in bytes.
@@ -88,17 +69,14 @@ impl fmt::Debug for Bus {
 impl Bus {
     /// Creates a bus with the given queue limits that uses the real clock.
     pub fn new(config: BusConfig) -> Self {
-        Self::on(BusClock::Monotonic(Instant::now()), config)
+        // The time is monotonic, so that a wall clock jump cannot expire inboxes.
+        let created = Instant::now();
+        Self::with_clock(config, move || created.elapsed())
     }
 
-    /// Creates a bus that uses a virtual clock. After advancing the clock, call [`Bus::poll`] to
-    /// deliver delayed messages. TTLs and inbox expiry are applied lazily by the next call.
-    pub fn with_clock(config: BusConfig, clock: VirtualClock) -> Self {
-        Self::on(BusClock::Virtual(clock), config)
-    }
-
-    fn on(clock: BusClock, config: BusConfig) -> Self {
-        Self { state: Arc::new(Mutex::new(BusState::new(clock, config))) }
+    /// Creates a bus that reads the time from `clock`. Each call applies TTLs and inbox expiry.
+    pub fn with_clock(config: BusConfig, clock: impl Fn() -> Duration + Send + 'static) -> Self {
+        Self { state: Arc::new(Mutex::new(BusState::new(Box::new(clock), config))) }
     }
 
     /// Connects a replica, as a synchronous [`Broker::attach`].
@@ -107,18 +85,6 @@ impl Bus {
         let retention = Duration::from_millis(attachment.retention_ms);
         let (id, backlog) = lock(&self.state).connect(&name, retention, Arc::clone(&wake));
         BusLink { state: Arc::clone(&self.state), id, wake, backlog, name }
-    }
-
-    /// Delivers the delayed messages that are due. This is only needed with a virtual clock.
-    pub fn poll(&self) {
-        lock(&self.state).release_delayed();
-    }
-
-    /// Returns the time at which the next delayed message is due, in milliseconds on the bus's
-    /// clock.
-    pub fn next_due_ms(&self) -> Option<u64> {
-        let due = lock(&self.state).next_due()?;
-        u64::try_from(due.as_millis()).ok()
     }
 
     /// Breaks the named replica's connection to simulate a network failure. Returns whether it was
@@ -148,8 +114,8 @@ impl Broker for Bus {
         Box::pin(async move { Ok(Box::new(self.connect(&attachment)) as Box<dyn Link>) })
     }
 
-    fn servers(&self) -> BoxFuture<'_, Option<usize>> {
-        Box::pin(std::future::ready(Some(lock(&self.state).servers())))
+    fn servers(&self) -> u32 {
+        lock(&self.state).servers() as u32
     }
 
     fn read_log(&self) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>> {
@@ -202,6 +168,13 @@ impl fmt::Debug for BusLink {
     }
 }
 
+impl BusLink {
+    /// Returns the next event if one is ready, as a non-blocking [`Link::next`].
+    pub fn try_next(&mut self) -> Option<LinkEvent> {
+        lock(&self.state).next_event(self.id, &self.name)
+    }
+}
+
 impl Link for BusLink {
     fn publish(&mut self, frames: Vec<Frame>) {
         lock(&self.state).publish(self.id, &self.name, frames);
@@ -220,17 +193,9 @@ impl Link for BusLink {
                 }
                 // `notify_one` stores a permit, so an event that arrives between the check above
                 // and the wait below is not missed.
-                let until_due = lock(&self.state).until_due();
-                tokio::select! {
-                    () = self.wake.notified() => {}
-                    () = tokio::time::sleep(until_due.unwrap_or_default()), if until_due.is_some() => {}
-                }
+                self.wake.notified().await;
             }
         })
-    }
-
-    fn try_next(&mut self) -> Option<LinkEvent> {
-        lock(&self.state).next_event(self.id, &self.name)
     }
 
     fn backlog(&self) -> usize {

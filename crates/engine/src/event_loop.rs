@@ -1,12 +1,11 @@
 //! The event loop of one replica. It reports commands and I/O to the host runtime, which makes all
 //! decisions, and performs the I/O that the runtime asks for.
 
+mod bus_connection;
 mod clients;
 mod clock;
 mod command;
-mod connection;
 mod log;
-mod log_replay;
 mod operations;
 mod recycling;
 mod reporter;
@@ -17,20 +16,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_runtime::HostRuntime;
-use dayfly_runtime::native::{Failure, FailureKind, Inspection, NativeCommand, NativeTurn, Output};
+use dayfly_runtime::native::{Failure, FailureKind, Inspection, NativeCommand, Output};
 use dayfly_runtime::wit::Command;
+use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 
+use self::bus_connection::BusConnection;
 use self::clients::Clients;
 pub use self::clients::Watched;
 pub(crate) use self::clock::SystemClocks;
 pub(crate) use self::command::{ClientRequest, Control, LoopCommand};
-use self::connection::Connection;
 use self::operations::Operations;
 use self::recycling::Recycler;
 pub(crate) use self::reporter::{StatusPublisher, StatusReceiver};
-use crate::broker::{Broker, BrokerError};
+use crate::broker::{Attachment, Broker, BrokerError, Transport};
 use crate::contract::Convert;
 use crate::instance::{Instance, not_started};
 use crate::options::ReplicaOptions;
@@ -71,7 +71,9 @@ pub(crate) struct EventLoop {
     next_command: Option<LoopCommand>,
     waiters: Waiters,
     clients: Clients,
-    connection: Connection,
+    /// Present if the broker is RabbitMQ.
+    transport: Option<Box<dyn Transport>>,
+    bus: BusConnection,
     operations: Operations,
     recycler: Recycler,
     reporter: StatusPublisher,
@@ -82,9 +84,10 @@ impl EventLoop {
         host: HostRuntime,
         LoopChannels { started, commands, reporter }: LoopChannels,
         runtime: &Runtime,
-        broker: Arc<dyn Broker>,
+        (broker, transport): (Arc<dyn Broker>, Option<Box<dyn Transport>>),
         options: &ReplicaOptions,
     ) -> Self {
+        let attachment = Attachment { name: host.name().to_owned(), retention_ms: options.config.retention_ms };
         Self {
             started: Some(started),
             commands,
@@ -92,7 +95,8 @@ impl EventLoop {
             waiters: Waiters::default(),
             clients: Clients::new(),
             operations: Operations::new(options, broker.bucket()),
-            connection: Connection::new(broker, host.name(), &options.config),
+            transport,
+            bus: BusConnection::new(broker, attachment),
             recycler: Recycler::new(runtime, options),
             reporter,
             host,
@@ -124,30 +128,25 @@ impl EventLoop {
     async fn take_turn(&mut self) -> Result<Option<Duration>, Ended> {
         self.clients.cancel_abandoned(&mut self.host);
         self.operations.note_other_deltas(&mut self.host);
-        self.connection.note_alarm(&mut self.host);
-        let NativeTurn { outputs, link, timeout } = self.host.poll_native();
+        let (outputs, mut timeout) = self.host.poll_native();
         self.operations.share_bucket_identity(&mut self.host);
         self.note_started();
         if let Some(lost) = self.host.replica::<Instance>().lost() {
             return Err(Ended::Lost(lost.clone()));
         }
-        // A client that gets a response must see the replica as awake. But the process may be
-        // frozen as soon as the replica appears frozen, so its connection is closed first.
-        let is_frozen = self.host.inspect().driver.is_frozen();
-        if !is_frozen {
-            self.reporter.publish(&self.host.inspect());
+        if let Some(((session, _), transport)) = self.host.session().zip(self.transport.as_mut()) {
+            session.take_commands().into_iter().for_each(|command| transport.perform(command));
+        } else if let Some(link) = self.host.link()
+            && self.bus.perform_all(link).await
+        {
+            timeout = Some(Duration::ZERO);
         }
-        let lifecycle = Vec::from_iter(outputs.into_iter().filter_map(|output| self.send(output)));
-        self.connection.perform(link, &mut self.host).await;
-        if is_frozen {
-            self.reporter.publish(&self.host.inspect());
+        // The process may be frozen as soon as the replica appears frozen.
+        let state = self.host.inspect();
+        if !state.is_closing {
+            self.reporter.publish(&state);
         }
-        for command in lifecycle {
-            match command {
-                Command::Stopped(_) => return Err(self.end()),
-                _ => notify(&mut self.waiters.finishing),
-            }
-        }
+        outputs.into_iter().try_for_each(|output| self.send(output))?;
         Ok(timeout)
     }
 
@@ -159,8 +158,7 @@ impl EventLoop {
         }
     }
 
-    /// Passes on an output. Returns `suspended` and `stopped`, which wait for the link's commands.
-    fn send(&mut self, output: Output) -> Option<Command> {
+    fn send(&mut self, output: Output) -> Result<(), Ended> {
         let name = self.host.name();
         match output {
             Output::Response(id, response) => self.clients.respond(id, response),
@@ -170,12 +168,13 @@ impl EventLoop {
             Output::Command(Command::Log((level, message))) => log::write(name, &level, &message),
             Output::Command(Command::Started) => log::write(name, "info", "started"),
             Output::Command(Command::Ready) => log::write(name, "info", "complete"),
-            Output::Command(command @ (Command::Suspended(_) | Command::Stopped(_))) => return Some(command),
+            Output::Command(Command::Suspended(_)) => notify(&mut self.waiters.finishing),
+            Output::Command(Command::Stopped(_)) => return Err(self.end()),
             Output::Command(command) => self.operations.begin_in_directory(command),
             Output::Native(command) => self.operations.begin(command, name),
             Output::Event(..) => unreachable!("the engine opens no event streams in the runtime"),
         }
-        None
+        Ok(())
     }
 
     /// Returns why the runtime has stopped.
@@ -197,18 +196,18 @@ impl EventLoop {
 
     /// Waits for the next event, and reports it to the runtime.
     async fn wait(&mut self, timeout: Option<Duration>) -> Result<(), Ended> {
-        let Inspection { is_ready, driver, .. } = self.host.inspect();
-        let is_frozen = driver.is_frozen();
-        let takes_commands = is_ready && self.next_command.is_none() && self.recycler.timeout().is_none();
+        let is_held = self.next_command.is_some() || self.recycler.timeout().is_some();
+        let takes_commands = self.host.inspect().is_ready && !is_held;
         tokio::select! {
             command = self.commands.recv(), if takes_commands => self.accept_all(command.ok_or(Ended::Killed)?).await,
-            () = self.connection.receive(self.host.link(), is_ready && !is_frozen) => {}
+            Some(input) = OptionFuture::from(self.transport.as_mut().map(|transport| transport.next())) => {
+                let (session, now_ms) = self.host.session().expect("a transport has a session");
+                input.report(session, now_ms);
+            }
+            () = self.bus.receive(self.host.link()) => {}
             completion = self.operations.next() => completion.report(&mut self.host),
             id = self.clients.next_unsubscribed() => self.clients.unsubscribe(id, &mut self.host),
             () = clock::wait(timeout) => {}
-        }
-        if is_frozen {
-            self.host.note_running();
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ mod calls;
 use std::fmt;
 
 use dayfly_amqp::Secret;
-use dayfly_common::settings::{NATIVE, ProviderSettings, ReplicaSettings, SettingValues};
+use dayfly_common::settings::{NATIVE, ReplicaSettings, SettingValues};
 use wasmtime::component::TypedFunc;
 use wasmtime::{Engine, Store};
 
@@ -164,26 +164,6 @@ impl Instance {
         .map_err(not_started)
     }
 
-    /// Calls `identity.set-provider`, which must follow `set_keys`. If this fails, the instance
-    /// must not be used.
-    pub(crate) fn set_provider(&mut self, provider: &ProviderSettings) -> Result<(), Lost> {
-        let ProviderSettings { issuer, audiences, rules, claim, .. } = provider;
-        self.call(|store, replica| {
-            replica.dayfly_replica_identity().call_set_provider(store, issuer, audiences, rules, claim.as_deref())
-        })?
-        .map_err(not_started)
-    }
-
-    /// Calls `identity.set-jwks`. The inner error means that the key set is invalid.
-    pub(crate) fn set_jwks(&mut self, json: &str) -> Result<Result<(), String>, Lost> {
-        self.call(|store, replica| replica.dayfly_replica_identity().call_set_jwks(store, json))
-    }
-
-    /// Calls `identity.verified`.
-    pub(crate) fn provider_verified(&mut self) -> Result<Option<bool>, Lost> {
-        self.call(|store, replica| replica.dayfly_replica_identity().call_verified(store))
-    }
-
     /// Calls `access.check` to authorize a request.
     pub(crate) fn check(&mut self, request: &Request) -> Result<Result<Pass, Response>, Lost> {
         self.call(|store, replica| replica.dayfly_replica_access().call_check(store, request))
@@ -242,6 +222,12 @@ impl Instance {
     /// Returns the error that made the instance unusable, if any.
     pub fn lost(&self) -> Option<&Lost> {
         self.lost.as_ref()
+    }
+
+    /// Runs methods of the host runtime's `Replica` trait, which do not report a trap themselves.
+    pub(crate) fn checked<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> Result<T, Lost> {
+        let result = run(self);
+        self.lost.clone().map_or(Ok(result), Err)
     }
 
     /// Calls any function of the contract, within the instance's limits.

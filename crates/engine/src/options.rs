@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dayfly_amqp::session::LinkSettings;
 use dayfly_common::http::confirm::{ConfirmRules, Confirmation};
 pub use dayfly_driver::{Grant, Lease};
 use dayfly_driver::{Policy, SETTLE_MAX};
@@ -89,15 +90,20 @@ impl ReplicaOptions {
         self.confirm == Confirm::Stored || (self.confirm == Confirm::Broker && self.config.log_bytes > 0)
     }
 
-    /// Returns the settings of the host runtime, given the `bucket` of a bucket-only cluster.
-    pub(crate) fn settings(&self, bucket: Option<&BucketBroker>, is_confirm_strict: bool) -> RuntimeSettings {
+    /// Returns the settings of the host runtime, given the `link` to RabbitMQ or the `bucket` that
+    /// takes its place.
+    pub(crate) fn settings(
+        &self,
+        link: Option<LinkSettings>,
+        bucket: Option<&BucketBroker>,
+        is_confirm_strict: bool,
+    ) -> RuntimeSettings {
         let policy = Policy {
             lease: self.lease,
             confirm: Duration::from_millis(self.confirm_ms),
             settle: SETTLE_MAX,
             prompt: self.prompt,
             save_every: Duration::from_millis(if self.stores() { self.save_every_ms } else { 0 }),
-            log_over_link: false,
         };
         let rules = ConfirmRules {
             default: Confirmation::new(self.confirm != Confirm::Local, self.confirm == Confirm::Stored),
@@ -106,6 +112,7 @@ impl ReplicaOptions {
             is_bucket_only: bucket.is_some(),
         };
         let clients = NativeClients {
+            link,
             bucket: bucket.map(ToString::to_string),
             identity: bucket.and_then(|it| it.note_read(None)),
         };

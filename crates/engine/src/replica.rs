@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 
-use crate::broker::{Broker, BrokerError, LogCreation};
+use crate::broker::{Attachment, Broker, BrokerError, LogCreation, Transport};
 use crate::contract::{Request, Response};
 use crate::event_loop::{
     ClientRequest, Control, EventLoop, LoopChannels, LoopCommand, StatusPublisher, StatusReceiver, SystemClocks,
@@ -166,21 +166,25 @@ impl Replica {
         options.config.component_hash = runtime.component_hash().to_owned();
         let mut instance = runtime.instantiate(world).map_err(StartError::Instance)?;
         instance.limit_time(options.stores_each_write());
-        let mut settings = options.settings(broker.bucket(), runtime.is_confirm_strict);
+        let attachment = Attachment { name: String::new(), retention_ms: options.config.retention_ms };
+        let (link, transport) = broker.session(attachment).unzip();
+        let mut settings = options.settings(link, broker.bucket(), runtime.is_confirm_strict);
         settings.short = short;
         let mut host = HostRuntime::new(settings, instance, SystemClocks::new()).map_err(StartError::Config)?;
-        host.link().into_iter().for_each(|link| link.doubts_log = is_log_new);
+        if is_log_new {
+            host.control(|driver, _| driver.doubt_log());
+        }
         if let (Some(_), Lease::Granted { first, .. }) = (short, options.lease) {
             host.begin_invocation(first.until_ms.saturating_sub(system_now_ms()));
         }
-        Self::spawn(host, runtime, broker, &options).await
+        Self::spawn(host, runtime, (broker, transport), &options).await
     }
 
     /// Spawns the event loop, and waits until it has started the replica.
     async fn spawn(
         host: HostRuntime,
         runtime: &Runtime,
-        broker: Arc<dyn Broker>,
+        broker: (Arc<dyn Broker>, Option<Box<dyn Transport>>),
         options: &ReplicaOptions,
     ) -> Result<Self, StartError> {
         let ((commands, receiver), (started, start)) = (mpsc::channel(COMMANDS_MAX), oneshot::channel());
@@ -354,14 +358,6 @@ impl Replica {
         let (sender, reply) = oneshot::channel();
         self.shared.commands.send(command(sender)).await.ok()?;
         reply.await.ok()
-    }
-
-    /// Waits up to `within` for the replica to have no pending work, and returns whether it became
-    /// idle.
-    pub async fn quiet(&self, within: Duration) -> bool {
-        let mut report = self.watch();
-        let quiet = report.wait_for(|report| report.quiet && report.unsettled == 0);
-        matches!(tokio::time::timeout(within, quiet).await, Ok(Ok(_)))
     }
 }
 

@@ -19,7 +19,12 @@ struct BusFixture {
 impl BusFixture {
     fn new(config: BusConfig) -> Self {
         let clock = VirtualClock::at_ms(1_000);
-        Self { bus: Bus::with_clock(config, clock.clone()), clock, next_id: 0 }
+        let reader = clock.clone();
+        Self {
+            bus: Bus::with_clock(config, move || std::time::Duration::from_millis(reader.now_ms())),
+            clock,
+            next_id: 0,
+        }
     }
 
     fn with_defaults() -> Self {
@@ -145,7 +150,6 @@ fn unknown_inbox_is_unroutable() {
     let mut fixture = BusFixture::with_defaults();
     let mut a = fixture.connect("a");
     assert_eq!(fixture.publish(&mut a, one("nobody"), b"?"), Verdict::Unroutable);
-    assert_eq!(fixture.bus.stats().unroutable, 1);
 }
 
 #[tokio::test]
@@ -443,7 +447,7 @@ fn cut_connection_reports_error_and_can_reattach() {
 fn injected_faults_are_deterministic_per_seed() {
     const FRAMES: u64 = 1_000;
     let run = |seed: u64| {
-        let faults = Faults { seed, drop: 0.1, duplicate: 0.1, delay: 0.2, delay_ms_max: 100, fail: 0.1 };
+        let faults = Faults { seed, drop: 0.1, duplicate: 0.1, fail: 0.1 };
         let mut fixture = BusFixture::with_defaults();
         fixture.bus.set_faults(faults);
         let (mut a, mut b) = (fixture.connect("a"), fixture.connect("b"));
@@ -454,12 +458,6 @@ fn injected_faults_are_deterministic_per_seed() {
             if fixture.publish(&mut a, one("b"), &index.to_le_bytes()) == Verdict::Failed {
                 failed.push(index);
             }
-            fixture.clock.advance_ms(1);
-            got.extend(bodies(&mut b).into_iter().map(number));
-        }
-        while let Some(due_ms) = fixture.bus.next_due_ms() {
-            fixture.clock.set_ms(due_ms);
-            fixture.bus.poll();
             got.extend(bodies(&mut b).into_iter().map(number));
         }
         (failed, got)
@@ -473,8 +471,7 @@ fn injected_faults_are_deterministic_per_seed() {
     assert!(failed_arrived.len() > 20 && failed_lost.len() > 20, "{} and {}", failed_arrived.len(), failed_lost.len());
     let lost = (0..FRAMES).filter(|index| times(*index) == 0 && !failed.contains(index)).count();
     let twice = (0..FRAMES).filter(|index| times(*index) == 2).count();
-    let late = got.windows(2).filter(|pair| pair[1] < pair[0]).count();
-    for (what, count) in [("lost", lost), ("twice", twice), ("late", late)] {
+    for (what, count) in [("lost", lost), ("twice", twice)] {
         assert!((40..=250).contains(&count), "{what}: {count}");
     }
 }
@@ -490,19 +487,4 @@ async fn delivery_wakes_waiting_consumer() {
     a.publish(vec![Frame { id: 1, route: one("b"), body: vec![1], ttl_ms: None }]);
     let LinkEvent::Delivered(deliveries) = waiting.await.expect("it ends") else { panic!("a delivery") };
     assert_eq!(deliveries[0].body.as_ref(), [1]);
-}
-
-#[tokio::test]
-async fn delayed_delivery_wakes_waiting_consumer() {
-    let faults = Faults { delay: 1.0, delay_ms_max: 30, ..Faults::default() };
-    let bus = Bus::new(BusConfig::default());
-    bus.set_faults(faults);
-    let attachment = |name: &str| Attachment { name: name.to_owned(), retention_ms: RETENTION_MS };
-    let mut a = bus.attach(attachment("a")).await.expect("the bus is there");
-    let mut b = bus.attach(attachment("b")).await.expect("the bus is there");
-    let waiting = tokio::spawn(async move { b.next().await });
-    tokio::task::yield_now().await;
-    a.publish(vec![Frame { id: 1, route: one("b"), body: vec![1], ttl_ms: None }]);
-    drop(a);
-    assert!(matches!(waiting.await.expect("it ends"), LinkEvent::Delivered(_)));
 }

@@ -13,6 +13,7 @@ use dayfly_engine::{
 };
 
 use crate::guest;
+use crate::replica::becomes_quiet;
 
 /// Timeout for expected events, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -100,7 +101,7 @@ async fn idleness_ends_period_early_unless_fixed() {
     let held = fixed_grant(LONG_MS);
     assert!(a.grant(held).await);
     assert!(a.grant(Grant { until_ms: system_now_ms() + 1, quiet_ms: Some(1) }).await);
-    assert!(a.quiet(TIMEOUT).await);
+    assert!(becomes_quiet(&a).await);
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(awake_until(&a), Some(held.until_ms));
     // The host can still suspend the replica before the granted period ends.
@@ -113,7 +114,7 @@ async fn frames_delivered_by_host_are_applied() {
     // Capture the broadcast frames of replica `a` in an extra inbox, to pass them to `b` directly.
     let bus = Bus::new(BusConfig::default());
     let tap = Attachment { name: "tap".to_owned(), retention_ms: LONG_MS };
-    let mut link = bus.attach(tap).await.expect("it attaches");
+    let mut link = bus.connect(&tap);
     let a = start(&bus, "a", until_idle(50)).await;
     assert_eq!(send_request(&a, "POST", r#"{"increment":3}"#).await.map(|response| response.status), Ok(200));
     phase(&a, |phase| *phase == Phase::Frozen).await;

@@ -1,5 +1,6 @@
 //! Tests `Replica` on the in-process bus: writes, freezes, broken connections and kills.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -7,10 +8,12 @@ use dayfly_engine::broker::BoxFuture;
 use dayfly_engine::contract::{Config, Frame, Request, Response};
 use dayfly_engine::world::system_now_ms;
 use dayfly_engine::{
-    Attachment, Broker, BrokerError, Bus, BusConfig, Cause, Confirm, DataDirectory, Ended, Faults, InvokeError, Lease,
-    Limits, Link, LinkEvent, LogReader, Phase, Replica, ReplicaOptions, Runtime, SERVED_MS, StartError, SystemWorld,
+    Attachment, Broker, BrokerError, Bus, BusConfig, Cause, Confirm, DataDirectory, Delivery, Ended, Faults,
+    InvokeError, Lease, Limits, Link, LinkEvent, LogReader, Phase, Replica, ReplicaOptions, Rng, Runtime, SERVED_MS,
+    StartError, SystemWorld,
 };
 use dayfly_test_support::poll::eventually;
+use futures_util::future::OptionFuture;
 
 use crate::guest;
 
@@ -21,6 +24,13 @@ pub(crate) fn runtime() -> Runtime {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
     let limits = Limits { instances: 100, ..Limits::default() };
     RUNTIME.get_or_init(|| Runtime::new(&guest::replica_component(), limits).expect("it compiles")).clone()
+}
+
+/// Waits for the replica to have no pending work, and returns whether that happened in time.
+pub(crate) async fn becomes_quiet(replica: &Replica) -> bool {
+    let mut report = replica.watch();
+    let quiet = report.wait_for(|report| report.quiet && report.unsettled == 0);
+    matches!(tokio::time::timeout(TIMEOUT, quiet).await, Ok(Ok(_)))
 }
 
 /// An in-process bus and the options for the replicas that a test starts on it.
@@ -72,14 +82,31 @@ async fn sequential_writes_skip_batching_delay() {
     tokio::time::timeout(TIMEOUT, writes).await.expect("none waits");
 }
 
-/// A broker that publishes every frame but drops all confirms.
-struct NoConfirmBroker(Bus);
+#[derive(Clone, Copy)]
+enum LinkFault {
+    DropConfirms,
+    /// Delays three in ten deliveries by up to 50 ms.
+    Reorder,
+}
 
-struct NoConfirmLink(Box<dyn Link>);
+struct FaultyBus(Bus, LinkFault);
 
-impl Broker for NoConfirmBroker {
+struct FaultyLink {
+    inner: Box<dyn Link>,
+    fault: LinkFault,
+    rng: Rng,
+    /// The deliveries by due time and tag.
+    delayed: BTreeMap<(Instant, u64), Delivery>,
+}
+
+impl Broker for FaultyBus {
     fn attach(&self, attachment: Attachment) -> BoxFuture<'_, Result<Box<dyn Link>, BrokerError>> {
-        Box::pin(async move { Ok(Box::new(NoConfirmLink(self.0.attach(attachment).await?)) as Box<dyn Link>) })
+        let (inner, rng) = (Box::new(self.0.connect(&attachment)), Rng::new(1));
+        Box::pin(async { Ok(Box::new(FaultyLink { inner, fault: self.1, rng, delayed: BTreeMap::new() }) as _) })
+    }
+
+    fn servers(&self) -> u32 {
+        self.0.servers()
     }
 
     fn read_log(&self) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>> {
@@ -87,44 +114,54 @@ impl Broker for NoConfirmBroker {
     }
 }
 
-impl Link for NoConfirmLink {
+impl Link for FaultyLink {
     fn publish(&mut self, frames: Vec<Frame>) {
-        self.0.publish(frames);
+        self.inner.publish(frames);
     }
 
     fn serve_anyone(&mut self, serve: bool) {
-        self.0.serve_anyone(serve);
+        self.inner.serve_anyone(serve);
     }
 
     fn next(&mut self) -> BoxFuture<'_, LinkEvent> {
         Box::pin(async move {
             loop {
-                match self.0.next().await {
-                    LinkEvent::Settled(_) => {}
-                    event => return event,
+                let due = self.delayed.keys().next().map(|(due, _)| tokio::time::sleep_until((*due).into()));
+                let event = tokio::select! {
+                    event = self.inner.next() => event,
+                    Some(()) = OptionFuture::from(due) => {
+                        return LinkEvent::Delivered(self.delayed.pop_first().into_iter().map(|it| it.1).collect());
+                    }
+                };
+                match (event, self.fault) {
+                    (LinkEvent::Settled(_), LinkFault::DropConfirms) => {}
+                    (LinkEvent::Delivered(deliveries), LinkFault::Reorder) => {
+                        for delivery in deliveries {
+                            let delay_ms = if self.rng.happens(0.3) { 1 + self.rng.below(50) } else { 0 };
+                            let due = Instant::now() + Duration::from_millis(delay_ms);
+                            self.delayed.insert((due, delivery.tag), delivery);
+                        }
+                    }
+                    (event, _) => return event,
                 }
             }
         })
     }
 
-    fn try_next(&mut self) -> Option<LinkEvent> {
-        self.0.try_next().filter(|event| !matches!(event, LinkEvent::Settled(_)))
-    }
-
     fn backlog(&self) -> usize {
-        self.0.backlog()
+        self.inner.backlog()
     }
 
     fn acknowledge(&mut self, tags: &[u64]) {
-        self.0.acknowledge(tags);
+        self.inner.acknowledge(tags);
     }
 
     fn detach(self: Box<Self>) -> BoxFuture<'static, ()> {
-        self.0.detach()
+        self.inner.detach()
     }
 
     fn retire(self: Box<Self>) -> BoxFuture<'static, ()> {
-        self.0.retire()
+        self.inner.retire()
     }
 }
 
@@ -186,7 +223,7 @@ async fn a_confirmed_write_reaches_every_replica() {
     assert_eq!(response.status, 200, "{}", text(&response));
     for replica in [&a, &b, &c] {
         wait_for_body(replica, VISITS, r#""value":1"#).await;
-        assert!(replica.quiet(TIMEOUT).await);
+        assert!(becomes_quiet(replica).await);
     }
     assert!(a.report().unsettled == 0 && matches!(a.report().phase, Phase::Awake { .. }));
 }
@@ -247,7 +284,10 @@ async fn rejected_publish_returns_unconfirmed() {
 async fn missing_confirm_times_out() {
     let mut cluster = BusCluster::new();
     cluster.options.confirm_ms = 300;
-    let a = cluster.start_on(Arc::new(NoConfirmBroker(cluster.bus.clone())), "a").await.expect("it starts");
+    let a = cluster
+        .start_on(Arc::new(FaultyBus(cluster.bus.clone(), LinkFault::DropConfirms)), "a")
+        .await
+        .expect("it starts");
     let began = Instant::now();
     let response = increment(&a).await;
     assert!(response.status == 503 && text(&response).contains("unconfirmed"), "{}", text(&response));
@@ -260,7 +300,10 @@ async fn missing_confirm_times_out() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_reports_complete_until_frozen() {
     let cluster = BusCluster::new();
-    let a = cluster.start_on(Arc::new(NoConfirmBroker(cluster.bus.clone())), "a").await.expect("it starts");
+    let a = cluster
+        .start_on(Arc::new(FaultyBus(cluster.bus.clone(), LinkFault::DropConfirms)), "a")
+        .await
+        .expect("it starts");
     a.watch().wait_for(|report| report.complete).await.expect("the first replica becomes complete");
     let (began, mut reports) = (Instant::now(), a.watch());
     let first_change = async {
@@ -331,7 +374,7 @@ async fn peek_does_not_extend_the_awake_period() {
     // Let the clock advance, so that a renewed period would end later.
     tokio::time::sleep(Duration::from_millis(10)).await;
     assert_eq!(a.peek(request("GET", VISITS, "")).await.expect("it is awake").status, 200);
-    assert!(a.quiet(TIMEOUT).await);
+    assert!(becomes_quiet(&a).await);
     assert_eq!(a.report().phase, awake);
 }
 
@@ -353,7 +396,10 @@ async fn kill_fails_pending_and_later_requests() {
     wait_for_body(&b, "/v1/status", r#""complete":true"#).await;
     assert_eq!(increment(&a).await.status, 200);
     // This replica never receives confirms, so the write below is still pending when it is killed.
-    let slow = cluster.start_on(Arc::new(NoConfirmBroker(cluster.bus.clone())), "slow").await.expect("it starts");
+    let slow = cluster
+        .start_on(Arc::new(FaultyBus(cluster.bus.clone(), LinkFault::DropConfirms)), "slow")
+        .await
+        .expect("it starts");
     let in_doubt = {
         let slow = slow.clone();
         tokio::spawn(async move { slow.invoke(incomplete_increment()).await })
@@ -444,11 +490,13 @@ async fn checkpoint_is_loaded_at_start_and_after_long_freeze() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_converge_after_broker_faults() {
     let cluster = BusCluster::new();
-    let replicas = [cluster.start("a").await, cluster.start("b").await, cluster.start("c").await];
+    let broker = Arc::new(FaultyBus(cluster.bus.clone(), LinkFault::Reorder));
+    let start = async |name| cluster.start_on(broker.clone(), name).await.expect("it starts");
+    let replicas = [start("a").await, start("b").await, start("c").await];
     for replica in &replicas {
         wait_for_body(replica, "/v1/status", r#""complete":true"#).await;
     }
-    cluster.bus.set_faults(Faults { seed: 1, drop: 0.3, duplicate: 0.3, delay: 0.3, delay_ms_max: 50, fail: 0.2 });
+    cluster.bus.set_faults(Faults { seed: 1, drop: 0.3, duplicate: 0.3, fail: 0.2 });
     let mut written = 0;
     for round in 0..60 {
         let response = increment(&replicas[round % 3]).await;

@@ -126,7 +126,7 @@ impl ModelNode {
             false => Lease::Invoked { awake_ms: ms(settings.awake), quiet_ms: settings.quiet.map(ms) },
         };
         let (confirm, settle, save_every) = (CONFIRM_MAX, SETTLE_MAX, Duration::ZERO);
-        let policy = Policy { lease, confirm, settle, prompt: false, save_every, log_over_link: true };
+        let policy = Policy { lease, confirm, settle, prompt: false, save_every };
         Driver::new(policy, VirtualMicros::ZERO.into())
     }
 

@@ -5,10 +5,9 @@ mod bucket;
 mod native;
 
 use std::collections::VecDeque;
-use std::mem::take;
 use std::time::Duration;
 
-use dayfly_amqp::session::{SessionDelivery, SessionEvent, SessionFrame};
+use dayfly_amqp::session::{LinkSettings, SessionDelivery, SessionEvent, SessionFrame};
 use dayfly_amqp::{Birth, LogCursor, LogPosition, Route, Source};
 use dayfly_bucket_log::StoreKind;
 use dayfly_common::memory_broker::{MemoryBroker, MemoryBrokerLimits, MemoryDelivery, QueuedMessage};
@@ -17,7 +16,7 @@ use dayfly_common::settings::{bucket_url, table};
 use self::broker::BrokerLink;
 use self::bucket::BucketAccess;
 pub use self::native::{LinkCommand, NativeLink};
-use crate::clock::Clock;
+use crate::clock::{Clock, millis};
 use crate::mode;
 use crate::replica::{self, Frame};
 use crate::settings::RuntimeSettings;
@@ -42,8 +41,13 @@ impl ClusterLink {
         if let Some(url) = native.as_ref().and_then(|it| it.bucket.as_deref()).or(bucket_url(values)) {
             return Ok(Self::Bucket(Box::new(BucketAccess::new(settings, url, clock.random())?)));
         }
-        if native.is_some() {
-            return Ok(Self::Native(Box::default()));
+        if let Some(clients) = native {
+            return Ok(match clients.link.clone() {
+                Some(link) => {
+                    Self::Remote(Box::new(BrokerLink::new(LinkSettings { name, ..link }, settings.platform.transport)))
+                }
+                None => Self::Native(Box::default()),
+            });
         }
         let Some(url) = values.text_given(&table::BROKER) else {
             let broker = MemoryBroker::new(MemoryBrokerLimits::default());
@@ -83,8 +87,11 @@ impl ClusterLink {
     /// Stops consuming, but keeps the inbox. The process may be frozen after `timeout`.
     pub fn disconnect(&mut self, timeout: Duration, clock: &Clock) {
         match self {
-            Self::Remote(link) => link.suspend(clock.steady_ms()),
-            Self::Native(link) => link.close(LinkCommand::Disconnect(timeout)),
+            Self::Remote(link) => {
+                link.suspend(clock.steady_ms());
+                link.finish_closing_by(millis(clock.steady() + timeout));
+            }
+            Self::Native(link) => link.close(LinkCommand::Disconnect),
             Self::Bucket(access) => access.link.disconnect(),
             Self::Solo(solo) => {
                 solo.events.clear();
@@ -153,11 +160,7 @@ impl ClusterLink {
     }
 
     pub fn set_replayed(&mut self, position: Option<LogPosition>) {
-        match self {
-            Self::Remote(link) => link.set_replayed(position),
-            Self::Native(link) => link.replayed = position,
-            Self::Bucket(_) | Self::Solo(_) => {}
-        }
+        self.remote().into_iter().for_each(|link| link.set_replayed(position));
     }
 
     /// Reads the broker log from `cursor`, or ends the read if there is none.
@@ -165,7 +168,7 @@ impl ClusterLink {
         match (self, cursor) {
             (Self::Remote(link), Some(cursor)) => link.read_log(cursor, clock.random()),
             (Self::Remote(link), None) => link.stop_reading_log(),
-            (Self::Native(link), _) => link.read_log(cursor),
+            (Self::Native(link), _) => link.read_log(cursor.is_some()),
             (Self::Bucket(_) | Self::Solo(_), _) => {}
         }
     }
@@ -178,44 +181,35 @@ impl ClusterLink {
     /// Checks the connection after a pause of the process.
     pub fn probe(&mut self, clock: &Clock) {
         self.remote().into_iter().for_each(|link| link.probe(clock.steady_ms()));
-        self.native().into_iter().for_each(|link| link.commands.push(LinkCommand::Probe));
     }
 
     /// Runs the link's timers. Abandons the connection if it `is_stuck`, given whether the broker
     /// has announced an alarm.
     pub fn tick(&mut self, is_stuck: impl FnOnce(bool) -> bool, clock: &Clock) {
-        match self {
-            Self::Remote(link) => {
-                link.tick(clock.steady_ms());
-                if is_stuck(link.blocked().is_some()) {
-                    link.fail_unconfirmed(clock.steady_ms());
-                }
-            }
-            Self::Native(link) => link.commands.extend(is_stuck(link.has_alarm).then_some(LinkCommand::Abandon)),
-            Self::Bucket(_) | Self::Solo(_) => {}
+        let Self::Remote(link) = self else { return };
+        link.tick(clock.steady_ms());
+        if is_stuck(link.blocked().is_some()) {
+            link.fail_unconfirmed(clock.steady_ms());
         }
     }
 
     /// Returns whether the broker log or the inbox was found missing since the last call.
     pub fn take_log_doubt(&mut self) -> bool {
         self.remote().is_some_and(|link| link.take_log_doubt())
-            || self.native().is_some_and(|link| take(&mut link.doubts_log))
     }
 
     /// Returns whether consumers were dropped without the broker's confirmation since the last
     /// call.
     pub fn take_abandoned(&mut self) -> bool {
         self.remote().is_some_and(|link| link.take_abandoned())
-            || self.native().is_some_and(|link| take(&mut link.is_abandoned))
     }
 
     /// Returns the broker's reason for not accepting messages.
     pub fn blocked(&self) -> Option<&str> {
         match self {
-            Self::Remote(link) => link.blocked(),
-            Self::Native(link) => link.blocked.as_deref(),
+            Self::Remote(link) => link.rejection(),
             Self::Bucket(access) => access.link.blocked(),
-            Self::Solo(_) => None,
+            Self::Native(_) | Self::Solo(_) => None,
         }
     }
 

@@ -5,9 +5,9 @@
 //! long polls and streams when their replica freezes or stops.
 
 use std::any::Any;
-use std::mem::take;
 use std::time::Duration;
 
+use dayfly_amqp::session::SessionLink;
 use dayfly_bucket_log::{LogIdentity, ObjectReply};
 use dayfly_common::http::wait::WaitOptions;
 use dayfly_driver::{Driver, Grant, Now, forget_lease};
@@ -27,16 +27,6 @@ use crate::runtime::{HostRuntime, finish_bucket_request};
 pub use crate::settings::NativeClients;
 use crate::turn::Parts;
 
-/// The result of [`HostRuntime::poll_native`].
-pub struct NativeTurn {
-    /// The responses and operations, in order.
-    pub outputs: Vec<Output>,
-    /// The operations on the broker connection, in order. Finish them before the next call.
-    pub link: Vec<LinkCommand>,
-    /// When to poll again.
-    pub timeout: Option<Duration>,
-}
-
 /// The state of a runtime, for its host's decisions and reports.
 pub struct Inspection<'a> {
     /// The driver, which knows whether the replica is awake, connected and complete.
@@ -45,6 +35,8 @@ pub struct Inspection<'a> {
     pub incarnation: Option<u64>,
     /// Whether the replica is frozen, or else awake and up to date, and waits for no load or save.
     pub is_ready: bool,
+    /// Whether the replica has frozen or left, and waits for the broker to release its messages.
+    pub is_closing: bool,
     /// Whether the host has called `leave`.
     pub is_leaving: bool,
     /// Whether the stored state is damaged, and the bootstrap has yet to make up for it.
@@ -66,10 +58,10 @@ pub struct Inspection<'a> {
 }
 
 impl HostRuntime {
-    /// Like [`Self::poll`], without copying bodies.
-    pub fn poll_native(&mut self) -> NativeTurn {
-        let (outputs, timeout) = self.parts.poll();
-        NativeTurn { outputs, link: self.link().map(|link| take(&mut link.commands)).unwrap_or_default(), timeout }
+    /// Like [`Self::poll`], without copying bodies. Returns the responses and operations in order,
+    /// and when to poll again. [`Self::session`] and [`Self::link`] have the broker's commands.
+    pub fn poll_native(&mut self) -> (Vec<Output>, Option<Duration>) {
+        self.parts.poll()
     }
 
     /// Returns the present state.
@@ -79,7 +71,8 @@ impl HostRuntime {
         Inspection {
             driver,
             incarnation: state.incarnation.filter(|_| state.phase != Phase::Connecting),
-            is_ready: host.can_run_tasks() && (driver.is_frozen() || !driver.is_waking()),
+            is_ready: host.can_run_tasks() && if driver.is_frozen() { !link.is_closing() } else { !driver.is_waking() },
+            is_closing: driver.is_frozen() && link.is_closing(),
             is_leaving: state.is_leaving,
             is_recovering: storage.is_recovering(),
             has_stored_all: deltas.has_stored_all,
@@ -92,14 +85,15 @@ impl HostRuntime {
         }
     }
 
-    /// Returns where to report what the broker sends, unless the cluster is bucket-only.
-    pub fn link(&mut self) -> Option<&mut NativeLink> {
-        self.parts.host.cx.link.native()
+    /// Returns the link to RabbitMQ if there is one, and the time on its clock.
+    pub fn session(&mut self) -> Option<(&mut SessionLink, u64)> {
+        let Context { link, clock, .. } = &mut self.parts.host.cx;
+        Some((link.remote()?, clock.steady_ms()))
     }
 
-    /// Reports that the host has waited for the broker since the last poll, and was not paused.
-    pub fn note_running(&mut self) {
-        self.parts.note_running();
+    /// Returns the link to an in-process broker, if there is one.
+    pub fn link(&mut self) -> Option<&mut NativeLink> {
+        self.parts.host.cx.link.native()
     }
 
     /// Handles an authorized request. Returns its response, unless an output will carry it.

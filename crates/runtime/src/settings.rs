@@ -71,6 +71,9 @@ pub enum DataLocation {
 /// What the runtime must know about the clients of a [native](crate::native) host.
 #[derive(Clone, Debug, Default)]
 pub struct NativeClients {
+    /// The link to RabbitMQ, in which the runtime sets the name. Without it or a bucket, the broker
+    /// is in the host's process.
+    pub link: Option<LinkSettings>,
     /// The URL of the bucket that takes the place of the broker.
     pub bucket: Option<String>,
     /// The latest head of that bucket's log that the process has read. The replica accepts no older
@@ -83,7 +86,7 @@ pub struct RuntimeSettings {
     /// The value of each setting. A native host applies those that have no field here itself.
     pub values: SettingValues,
     /// The replica's configuration. Without a name, it gets a random one. `bootstrap_ms` is the
-    /// wait for a peer that is not connected yet.
+    /// wait for a peer that is not connected yet, or 0 if the replica founds the cluster.
     pub config: Config,
     /// When the replica is awake, and how long it waits for the broker.
     pub policy: Policy,
@@ -233,6 +236,9 @@ impl RuntimeSettings {
     /// Returns `config.bootstrap-ms`, given the number of peers that can serve the bootstrap and
     /// where the database is if there is no broker log.
     pub(crate) fn bootstrap_ms(&self, servers: u32, without_log: BootstrapFallback) -> u32 {
+        if self.config.bootstrap_ms == 0 {
+            return 0;
+        }
         // A server has time to wait for a peer that is starting too.
         let is_server = self.native.is_some() && self.short.is_none();
         let fallback = if self.has_log() && !is_server { BootstrapFallback::Log } else { without_log };
@@ -285,7 +291,6 @@ fn policy(values: &SettingValues, process: ProcessModel, is_short: bool, can_sto
         settle: if is_resident { SETTLE_MAX } else { SETTLE_MAX / 4 },
         prompt: is_resident && !values.is_given(&table::BURST_MS),
         save_every: if can_store { seconds(&table::SAVE_SECONDS, 10.0) } else { Duration::ZERO },
-        log_over_link: true,
     }
 }
 

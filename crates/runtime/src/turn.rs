@@ -93,17 +93,12 @@ impl Parts {
         (outputs, timeout)
     }
 
-    /// Keeps the time since the last `poll` from counting as a pause of the process.
-    pub fn note_running(&mut self) {
-        self.stall_detector.expect(Duration::ZERO, self.host.cx.clock.now());
-    }
-
     /// Runs the link's timers, and probes it after a pause of the process. Returns whether there
     /// was one.
     fn check_link(&mut self) -> bool {
         let now = self.host.cx.clock.now();
         let pause = self.stall_detector.gap(now);
-        self.note_running();
+        self.stall_detector.expect(Duration::ZERO, now);
         let cx = &mut self.host.cx;
         if let Some(length) = pause.filter(|_| cx.driver.is_awake()) {
             cx.counters.note_pause(length);
@@ -399,8 +394,8 @@ impl Parts {
 /// Keeps a long `poll`, such as one that merges the database, from counting against the broker.
 fn discount_own_work(cx: &mut Context, began: Duration) {
     let busy = cx.clock.steady() - began;
-    if busy >= LONG_WORK && matches!(cx.link, ClusterLink::Remote(_) | ClusterLink::Native(_)) {
-        cx.link.remote().into_iter().for_each(|link| link.note_busy(millis(busy)));
+    if let Some(link) = cx.link.remote().filter(|_| busy >= LONG_WORK) {
+        link.note_busy(millis(busy));
         cx.driver.note_busy(busy, cx.clock.now());
     }
 }

@@ -26,7 +26,7 @@ impl Warnings {
     }
 
     pub fn check_link(&mut self, cx: &mut Context) {
-        if let Some(warning) = cx.link.remote().and_then(|link| link.take_federation_warning()) {
+        while let Some(warning) = cx.link.remote().and_then(|link| link.take_warning()) {
             cx.log("warn", warning);
         }
         match (std::mem::replace(&mut self.was_blocked, cx.link.blocked().is_some()), cx.link.blocked()) {

@@ -1,7 +1,7 @@
 //! Records when each replica merges a write, by wrapping its broker connection instead of polling.
 //!
-//! The host passes a delivery to the component in one call, and uses the connection again only
-//! after that call returns. That next use therefore marks a time at which the write is readable, at
+//! The host passes a delivery to the component in one turn, and uses the connection again only
+//! after that turn. That next use therefore marks a time at which the write is readable, at
 //! most microseconds late. The delivery that carries a write is recognized by the written value,
 //! which appears verbatim in the frame. After timing a write, the latency phase confirms with a
 //! read that it is visible.
@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use dayfly_benches::cluster_keys;
 use dayfly_core::keys::{ClusterKeys, SealDestination};
-use dayfly_engine::broker::BoxFuture;
-use dayfly_engine::contract::{Frame, Route};
-use dayfly_engine::{AmqpBroker, Attachment, Broker, BrokerError, Link, LinkEvent, LogReader};
+use dayfly_engine::amqp::session::{ChannelCall, ChannelReport, LinkSettings, TransportCommand, TransportEvent};
+use dayfly_engine::broker::{BoxFuture, Transport, TransportInput};
+use dayfly_engine::{AmqpBroker, Attachment, Broker};
 use tokio::sync::Notify;
 
 /// Collects observations from all broker connections of a cluster.
@@ -82,13 +82,13 @@ impl DeliveryObserver {
         lock(&self.pauses).take().map_or(Duration::ZERO, |pauses| pauses.longest.max(pauses.last.elapsed()))
     }
 
-    fn carries_tracked_write(&self, event: &LinkEvent) -> bool {
-        let LinkEvent::Delivered(deliveries) = event else { return false };
+    fn carries_tracked_write(&self, event: &TransportEvent) -> bool {
+        let TransportEvent::Channel(_, ChannelReport::Delivered(delivery)) = event else { return false };
         let tracked = lock(&self.tracked);
         let Some(TrackedWrite { value, .. }) = tracked.as_ref() else { return false };
         let places = [SealDestination::Everyone, SealDestination::Combiner];
-        let mut opened = deliveries.iter().filter_map(|it| self.keys.open(&it.body, &places, [&self.cluster, ""]).ok());
-        opened.any(|frame| frame.bytes.windows(value.len()).any(|window| window == value))
+        let opened = self.keys.open(&delivery.body, &places, [&self.cluster, ""]);
+        opened.is_ok_and(|frame| frame.bytes.windows(value.len()).any(|window| window == value))
     }
 
     fn record_merge(&self, replica: usize) {
@@ -100,8 +100,8 @@ impl DeliveryObserver {
         }
     }
 
-    fn published(&self, frames: &[Frame]) {
-        if frames.iter().any(|frame| frame.route == Route::Everyone)
+    fn published(&self, command: &TransportCommand) {
+        if matches!(command, TransportCommand::Call(_, ChannelCall::Publish(message)) if !message.exchange.is_empty())
             && let Some(pauses) = lock(&self.pauses).as_mut()
         {
             pauses.longest = pauses.longest.max(pauses.last.elapsed());
@@ -133,7 +133,7 @@ pub struct ObservedBroker {
 }
 
 struct ObservedConnection {
-    link: Box<dyn Link>,
+    transport: Box<dyn Transport>,
     replica: usize,
     observer: Arc<DeliveryObserver>,
     /// Whether the last delivery contained the tracked write, which the component is now merging.
@@ -141,17 +141,9 @@ struct ObservedConnection {
 }
 
 impl Broker for ObservedBroker {
-    fn attach(&self, attachment: Attachment) -> BoxFuture<'_, Result<Box<dyn Link>, BrokerError>> {
-        Box::pin(async move {
-            let link = self.broker.attach(attachment).await?;
-            let observer = Arc::clone(&self.observer);
-            Ok(Box::new(ObservedConnection { link, replica: self.replica, observer, is_merging: false })
-                as Box<dyn Link>)
-        })
-    }
-
-    fn read_log(&self) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>> {
-        self.broker.read_log()
+    fn session(&self, attachment: Attachment) -> Option<(LinkSettings, Box<dyn Transport>)> {
+        let ((settings, transport), observer) = (self.broker.session(attachment)?, Arc::clone(&self.observer));
+        Some((settings, Box::new(ObservedConnection { transport, replica: self.replica, observer, is_merging: false })))
     }
 }
 
@@ -163,49 +155,21 @@ impl ObservedConnection {
     }
 }
 
-impl Link for ObservedConnection {
-    fn publish(&mut self, frames: Vec<Frame>) {
+impl Transport for ObservedConnection {
+    fn perform(&mut self, command: TransportCommand) {
         self.report_merge();
-        self.observer.published(&frames);
-        self.link.publish(frames);
+        self.observer.published(&command);
+        self.transport.perform(command);
     }
 
-    fn serve_anyone(&mut self, serve: bool) {
-        self.link.serve_anyone(serve);
-    }
-
-    fn next(&mut self) -> BoxFuture<'_, LinkEvent> {
+    fn next(&mut self) -> BoxFuture<'_, TransportInput> {
+        self.report_merge();
         Box::pin(async {
-            let event = self.link.next().await;
-            self.is_merging = self.observer.carries_tracked_write(&event);
-            event
+            let input = self.transport.next().await;
+            if let TransportInput::Events(events) = &input {
+                self.is_merging = events.iter().any(|event| self.observer.carries_tracked_write(event));
+            }
+            input
         })
-    }
-
-    fn try_next(&mut self) -> Option<LinkEvent> {
-        let event = self.link.try_next()?;
-        self.is_merging = self.observer.carries_tracked_write(&event);
-        Some(event)
-    }
-
-    fn backlog(&self) -> usize {
-        self.link.backlog()
-    }
-
-    fn probe(&mut self) -> BoxFuture<'_, ()> {
-        self.link.probe()
-    }
-
-    fn acknowledge(&mut self, tags: &[u64]) {
-        self.report_merge();
-        self.link.acknowledge(tags);
-    }
-
-    fn detach(self: Box<Self>) -> BoxFuture<'static, ()> {
-        self.link.detach()
-    }
-
-    fn retire(self: Box<Self>) -> BoxFuture<'static, ()> {
-        self.link.retire()
     }
 }

@@ -33,9 +33,10 @@ pub fn check_us() -> Result<[f64; 2]> {
         })
     };
     let requests: Vec<Request> = (0..500).map(request).collect::<Result<_>>()?;
+    let executor = tokio::runtime::Builder::new_current_thread().build()?;
     let time = |request| {
         let began = Instant::now();
-        ensure!(gate.check(request)?.is_ok(), "the token was rejected");
+        ensure!(executor.block_on(gate.authorize(request)).map_err(Error::msg)?.is_ok(), "the token was rejected");
         Ok(began.elapsed().as_secs_f64() * 1e6)
     };
     let round = || anyhow::Ok(median(requests.iter().map(time).collect::<Result<Vec<_>>>()?.into_iter()));

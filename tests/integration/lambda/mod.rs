@@ -15,8 +15,10 @@ use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dayfly_conformance::http::TestRequest;
+use dayfly_engine::amqp::AmqpClient;
+use dayfly_engine::amqp::session::SessionEvent;
 use dayfly_engine::world::system_now_ms;
-use dayfly_engine::{AmqpBroker, AmqpConfig, Attachment, Broker, LinkEvent};
+use dayfly_engine::{AmqpBroker, AmqpConfig, Attachment};
 use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
 use dayfly_test_support::throttle::throttle_on;
@@ -344,7 +346,7 @@ fn frames_from_an_event_source_are_merged() -> Result<()> {
     let bodies = tokio().block_on(async {
         let broker = AmqpBroker::new(AmqpConfig::new(broker_url()?, cluster.as_str()))?;
         let attachment = Attachment { name: "tap".to_owned(), retention_ms: 7_200_000 };
-        let mut link = broker.attach(attachment).await?;
+        let mut link = AmqpClient::connect(&broker, attachment).await?;
         let writer = tokio().spawn_blocking({
             let cluster = cluster.clone();
             move || {
@@ -357,9 +359,8 @@ fn frames_from_an_event_source_are_merged() -> Result<()> {
         writer.await??;
         let mut bodies = Vec::new();
         while let Ok(event) = tokio::time::timeout(Duration::from_secs(1), link.next()).await {
-            if let LinkEvent::Delivered(deliveries) = event {
-                link.acknowledge(&deliveries.iter().map(|delivery| delivery.tag).collect::<Vec<_>>());
-                bodies.extend(deliveries.into_iter().map(|delivery| delivery.body));
+            if let SessionEvent::Delivered(delivery) = event? {
+                bodies.push(delivery.body);
             }
         }
         link.retire().await;

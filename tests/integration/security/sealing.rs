@@ -5,7 +5,8 @@ use std::path::Path;
 use std::{env, fs};
 
 use anyhow::{Result, ensure};
-use dayfly_engine::{AmqpBroker, AmqpConfig, Broker};
+use dayfly_engine::amqp::AmqpClient;
+use dayfly_engine::{AmqpBroker, AmqpConfig, Attachment};
 use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory, broker_address};
 use dayfly_tests::function::{SimulatedFunction, tokio};
@@ -34,10 +35,10 @@ fn contents(path: &Path) -> Result<Vec<u8>> {
 fn log_of(cluster: &str) -> Result<Vec<u8>> {
     tokio().block_on(async {
         let broker = AmqpBroker::new(AmqpConfig { log_bytes: 16 << 20, ..AmqpConfig::new(broker_url()?, cluster) })?;
-        let (mut reader, mut log) = (broker.read_log().await?, Vec::new());
-        while let Some(bodies) = reader.next().await? {
-            log.extend(bodies.concat());
-        }
+        let attachment = Attachment { name: "reader".to_owned(), retention_ms: 60_000 };
+        let mut reader = AmqpClient::connect(&broker, attachment).await?;
+        let log = reader.read_log().await?.concat();
+        reader.retire().await;
         Ok(log)
     })
 }

@@ -120,7 +120,9 @@ impl AmqpSession {
             return Err(AmqpProtocolError("the broker's delivery tags are not consecutive"));
         }
         self.last_tag = tag;
-        self.is_federated |= header.is_forwarded;
+        if header.is_forwarded && !std::mem::replace(&mut self.is_federated, true) {
+            self.warnings.push(crate::FEDERATION_WARNING.to_owned());
+        }
         if matches!(self.phase, SessionPhase::Closing | SessionPhase::Suspending) {
             return Ok(());
         }

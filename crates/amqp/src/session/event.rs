@@ -100,5 +100,5 @@ pub enum SessionEvent {
 pub const LOG_BATCH_MESSAGES_MAX: usize = 256;
 
 /// The maximum size of a [`SessionEvent::LogBatch`] in bytes, which keeps each call into the
-/// component short.
-pub const LOG_BATCH_BYTES_MAX: usize = 1 << 20;
+/// component short and its memory small.
+pub const LOG_BATCH_BYTES_MAX: usize = 128 << 10;

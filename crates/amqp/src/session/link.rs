@@ -7,8 +7,8 @@ use super::handshake::SessionPhase;
 use super::request::AmqpRequest;
 use super::writer::AmqpFrameWriter;
 use super::{
-    AmqpSession, BrokerAddresses, CONSUME, LinkTransport, SessionEvent, SessionFrame, SessionOptions, TransportCommand,
-    TransportEvent, index,
+    AmqpSession, BrokerAddress, BrokerAddresses, CONSUME, LinkTransport, SessionEvent, SessionFrame, SessionOptions,
+    TransportCommand, TransportEvent, index,
 };
 use crate::{Birth, Bounds, Hints, LogCursor, LogPosition, NODE_CONNECT_MS, Names, PREFETCH, Refusal};
 
@@ -17,6 +17,8 @@ const CONNECT_MS: u64 = 10_000;
 /// The timeout for probing, resuming or closing an open connection.
 const REPLY_MS: u64 = 2_000;
 const HEARTBEAT_S: u16 = 20;
+const FAN_OUT_REJECTED: &str = "a queue is rejecting messages, as a classic queue does if its broker node is down, \
+    or a full inbox under a policy with overflow: reject-publish";
 
 /// The settings of a [`SessionLink`].
 #[derive(Clone, Debug)]
@@ -242,9 +244,20 @@ impl SessionLink {
         self.session.as_ref()?.blocked()
     }
 
-    /// See [`AmqpSession::take_federation_warning`].
-    pub fn take_federation_warning(&mut self) -> Option<&'static str> {
-        self.session.as_mut()?.take_federation_warning()
+    /// Returns why the broker does not accept messages: it blocks publishers, or a queue rejects them.
+    pub fn rejection(&self) -> Option<&str> {
+        self.blocked().or(self.session.as_ref()?.outbox.is_fan_out_rejected.then_some(FAN_OUT_REJECTED))
+    }
+
+    /// See [`AmqpSession::take_warning`].
+    pub fn take_warning(&mut self) -> Option<String> {
+        self.session.as_mut()?.take_warning()
+    }
+
+    /// Reports the node that a host with a connection pool has chosen, for error messages.
+    pub fn note_address(&mut self, address: BrokerAddress) {
+        self.session.iter_mut().for_each(|session| session.options.address = address.clone());
+        self.settings.addresses = address.into();
     }
 
     /// Returns whether the broker log or this replica's earlier inbox was found missing since the
@@ -292,6 +305,13 @@ impl SessionLink {
             State::Closing { next, .. } => *next = None,
             State::Suspended { .. } => self.events.push_back(SessionEvent::Closed),
             _ => self.stop(AmqpSession::suspend, now_ms),
+        }
+    }
+
+    /// Drops a connection that is closing or suspending, unless that has finished by this time.
+    pub fn finish_closing_by(&mut self, limit_ms: u64) {
+        if let State::Closing { deadline_ms, .. } = &mut self.state {
+            *deadline_ms = limit_ms.min(*deadline_ms);
         }
     }
 

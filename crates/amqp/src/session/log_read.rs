@@ -16,6 +16,8 @@ use super::{
 
 /// Skipped messages are acknowledged in groups of this size, well within the prefetch count.
 const SKIPPED_PER_ACK: u64 = 64;
+/// Minimum storage overhead per message in a RabbitMQ stream, in bytes.
+const MESSAGE_OVERHEAD_BYTES: u64 = 170;
 
 /// The state of the log channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +37,7 @@ pub(super) enum LogReadState {
 impl AmqpSession {
     pub(super) fn open_log(&mut self, cursor: LogCursor, random: u64) {
         self.stop_reading_log();
+        self.log_read_bytes = 0;
         if self.options.bounds.log_bytes == 0 {
             return self.events.push_back(SessionEvent::LogEnd(cursor));
         }
@@ -115,13 +118,26 @@ impl AmqpSession {
                 self.replace_log_consumer(Some((pass, seek)));
             }
             LogStep::End => {
+                self.check_truncation(&pass);
                 self.events.push_back(SessionEvent::LogEnd(pass.cursor()));
                 self.replace_log_consumer(None);
             }
         }
     }
 
+    /// A full log drops only its oldest sixteenth, so it normally stays close to its limit.
+    fn check_truncation(&mut self, pass: &LogPass) {
+        if pass.dropped() > 0 && self.log_read_bytes < self.options.bounds.log_bytes / 2 {
+            self.warnings.push(format!(
+                "the broker truncated the broker log to {} KiB, below its configured size, so part of the database \
+                 may be lost: a policy that matches all queues (max-length-bytes, max-age) also applies to the log",
+                self.log_read_bytes >> 10
+            ));
+        }
+    }
+
     fn add_logged(&mut self, body: Option<Vec<u8>>, cursor: LogCursor) {
+        self.log_read_bytes += body.as_ref().map_or(0, |body| body.len() as u64 + MESSAGE_OVERHEAD_BYTES);
         let last = self.events.iter_mut().rev().find_map(|event| match event {
             SessionEvent::LogBatch(batch, cursor) => Some((batch, cursor)),
             _ => None,

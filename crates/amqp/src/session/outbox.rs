@@ -23,6 +23,8 @@ pub(super) struct SessionOutbox {
     returned: BTreeSet<u64>,
     /// Where the replica's last complete pass over the broker log ended.
     pub(super) replayed: Option<LogPosition>,
+    /// Whether the broker has rejected the most recently settled broadcast.
+    pub(super) is_fan_out_rejected: bool,
 }
 
 #[derive(Debug)]
@@ -43,6 +45,7 @@ struct InFlightPublish {
     /// The sequence number by which the broker confirms the frame. A frame with no valid
     /// destination is never sent, and shares the previous frame's number.
     number: u64,
+    is_broadcast: bool,
     outcome: Option<BrokerOutcome>,
 }
 
@@ -57,6 +60,7 @@ impl SessionOutbox {
             last: 0,
             returned: BTreeSet::new(),
             replayed: None,
+            is_fan_out_rejected: false,
         }
     }
 
@@ -76,10 +80,15 @@ impl SessionOutbox {
         while let Some(QueuedPublish { id, publication, kind, stored_with, body }) = self.waiting.pop_front() {
             let Some(publication) = publication else {
                 let outcome = Some(BrokerOutcome::Unroutable);
-                self.in_flight.push_back(InFlightPublish { id: Some(id), number: self.last, outcome });
+                self.in_flight.push_back(InFlightPublish {
+                    id: Some(id),
+                    number: self.last,
+                    is_broadcast: false,
+                    outcome,
+                });
                 continue;
             };
-            let number = self.track(Some(id));
+            let number = self.track(Some(id), !publication.exchange.is_empty());
             let mut properties = AMQPProperties::default().with_delivery_mode(publication.delivery_mode());
             if let Some(ms) = publication.expiration_ms {
                 properties = properties.with_expiration(ms.to_string().into());
@@ -112,12 +121,12 @@ impl SessionOutbox {
             .with_expiration(TAKE_OVER_TTL_MS.to_string().into());
         let publish = Publish { routing_key: inbox.into(), ..Publish::default() };
         writer.message(PUBLISH, publish, properties, TAKE_OVER_BODY);
-        self.track(None);
+        self.track(None, false);
     }
 
-    fn track(&mut self, id: Option<u64>) -> u64 {
+    fn track(&mut self, id: Option<u64>, is_broadcast: bool) -> u64 {
         self.last += 1;
-        self.in_flight.push_back(InFlightPublish { id, number: self.last, outcome: None });
+        self.in_flight.push_back(InFlightPublish { id, number: self.last, is_broadcast, outcome: None });
         self.last
     }
 
@@ -144,11 +153,14 @@ impl SessionOutbox {
     /// Takes the known outcomes in publish order, stopping at the first frame without one.
     pub(super) fn settled(&mut self) -> Vec<(u64, BrokerOutcome)> {
         let mut settled = Vec::new();
-        while let Some(InFlightPublish { id, number, outcome: Some(outcome) }) = self.in_flight.front() {
+        while let Some(InFlightPublish { id, number, is_broadcast, outcome: Some(outcome) }) = self.in_flight.front() {
             // Report the frame as unroutable if the broker returned it. A frame that was never sent
             // shares the previous frame's sequence number, but cannot match by mistake: the
             // previous frame has already removed that number from `returned`.
             let outcome = if self.returned.remove(number) { BrokerOutcome::Unroutable } else { *outcome };
+            if *is_broadcast {
+                self.is_fan_out_rejected = outcome == BrokerOutcome::Failed;
+            }
             settled.extend(id.map(|id| (id, outcome)));
             self.in_flight.pop_front();
         }

@@ -429,7 +429,7 @@ fn forwarded_messages_are_delivered_and_reported_once() {
         let mut headers = FieldTable::default();
         headers.insert(name.into(), AMQPValue::FieldArray(FieldArray::default()));
         session.receive(&delivery(CONSUME, "inbox", tag, AMQPProperties::default().with_headers(headers), b"x"), 0);
-        assert_eq!(session.take_federation_warning().is_some(), warns, "delivery {tag}");
+        assert_eq!(session.take_warning().is_some(), warns, "delivery {tag}");
         assert_eq!(events(&mut session).len(), 1);
     }
 }

@@ -350,11 +350,6 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> MemoryBroker<N, B> {
         self.counts
     }
 
-    /// Returns the number of inboxes.
-    pub fn inboxes(&self) -> usize {
-        self.inboxes.len()
-    }
-
     /// Returns the number of consumers on the shared queue `source`.
     pub fn consumers(&self, source: Source) -> usize {
         self.shared.get(&source).map_or(0, |shared| shared.consumers.len())

@@ -356,8 +356,7 @@ impl<H: Host> Driver<H> {
             // because a peer has supplied the data.
             self.log.stop();
         }
-        let can_read = self.is_linked() || !self.policy.log_over_link;
-        if !self.wants_log || self.log.is_reading || !can_read || self.is_draining() {
+        if !self.wants_log || self.log.is_reading || !self.is_linked() || self.is_draining() {
             return Next;
         }
         self.log.begin(self.serves_anyone);

@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
-use dayfly_amqp::{Argument, LogSeek, split_urls};
-use lapin::Connection;
+use dayfly_amqp::{Argument, LOG_PREFETCH, LogSeek, split_urls};
+use lapin::options::{BasicConsumeOptions, BasicQosOptions};
+use lapin::{Channel, Connection};
 
 use super::AmqpConfig;
 use super::doctor::{close, inspect_queue, remove_queue, with_channel, with_timeout};
 use super::endpoint::Endpoint;
-use super::log_reader::consume;
+use super::error::BrokerContext;
 use super::topology::{declare, table};
 use crate::broker::BrokerError;
 
@@ -59,7 +60,12 @@ async fn try_reading(connection: &Connection, log: &str) -> Result<bool, BrokerE
     if !inspect_queue(connection, log).await?.exists {
         return Ok(false);
     }
-    with_channel(connection, async |channel| consume(channel, log, LogSeek::Next).await.map(|_| true)).await?
+    let consume = async |channel: &Channel| {
+        channel.basic_qos(LOG_PREFETCH, BasicQosOptions::default()).await?;
+        let arguments = table(&LogSeek::Next.arguments());
+        channel.basic_consume(log.into(), "".into(), BasicConsumeOptions::default(), arguments).await.map(|_| true)
+    };
+    with_channel(connection, consume).await?.broker_context(|| format!("reading {log}"))
 }
 
 /// Declares a temporary queue at one address, and looks for it at the others. Returns nothing if

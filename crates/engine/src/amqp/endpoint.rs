@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use dayfly_amqp::session::BrokerAddress;
 use dayfly_amqp::{DIFFERENT_VHOSTS, NODE_CONNECT_MS, Names, Refusal, has_bare_separator, masked, split_urls};
 use lapin::tcp::OwnedTLSConfig;
 use lapin::uri::{AMQPScheme, AMQPUri};
@@ -62,6 +63,13 @@ impl NodeAddress {
         uri.query.heartbeat.get_or_insert(heartbeat_s);
         uri.query.frame_max.get_or_insert(AMQP_FRAME_BYTES);
         Ok(Self { address: format!("{}:{}", uri.authority.host, uri.authority.port), uri })
+    }
+
+    /// Returns the address for a session, which needs no credentials since lapin logs in.
+    pub(super) fn describe(&self) -> BrokerAddress {
+        let (AMQPUri { authority, query, .. }, (user, password, vhost)) = (&self.uri, Default::default());
+        let (host, port) = (authority.host.clone(), authority.port);
+        BrokerAddress { host, port, is_tls: self.is_tls(), user, password, vhost, heartbeat_s: query.heartbeat }
     }
 
     pub(super) fn is_tls(&self) -> bool {

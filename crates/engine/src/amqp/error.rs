@@ -4,6 +4,7 @@
 use std::io;
 
 use dayfly_amqp::{Hints, Refusal};
+use lapin::protocol::AMQPErrorKind;
 use lapin::{Error, ErrorKind};
 
 use crate::broker::BrokerError;
@@ -16,6 +17,16 @@ impl From<Refusal> for BrokerError {
         match refusal {
             Refusal::Refused(reason) => Self::Refused(reason),
             Refusal::Unreachable(reason) => Self::Unreachable(reason),
+        }
+    }
+}
+
+impl From<BrokerError> for Refusal {
+    fn from(error: BrokerError) -> Self {
+        match error {
+            BrokerError::Unreachable(reason) => Self::Unreachable(reason),
+            BrokerError::Refused(reason) => Self::Refused(reason),
+            BrokerError::TakenOver => Self::Refused(error.to_string()),
         }
     }
 }
@@ -33,27 +44,23 @@ impl<T> BrokerContext<T> for Result<T, Error> {
 }
 
 /// Returns the reply code and text if the error came from the broker.
-fn broker_reply(error: &Error) -> Option<(u16, &str)> {
+pub(super) fn broker_reply(error: &Error) -> Option<(u16, &str)> {
     match error.kind() {
         ErrorKind::ProtocolError(protocol) => Some((protocol.kind().get_id(), protocol.get_message().as_str())),
         _ => None,
     }
 }
 
+/// Returns whether the broker has closed the whole connection, and not only one channel.
+pub(super) fn closes_connection(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::ProtocolError(protocol) if matches!(protocol.kind(), AMQPErrorKind::Hard(_)))
+}
+
 /// Converts the error of a request on an established connection.
-pub(super) fn request_error(error: &Error, operation: &str) -> BrokerError {
+fn request_error(error: &Error, operation: &str) -> BrokerError {
     match broker_reply(error) {
         Some((code, text)) => HINTS.of_request(operation, code, text).into(),
         None => Refusal::broke(operation, &describe(error)).into(),
-    }
-}
-
-/// Like [`request_error`], but any rejection by the broker is [`BrokerError::Refused`], since the
-/// same connection would get it again.
-pub(super) fn log_read_error(error: &Error, operation: &str) -> BrokerError {
-    match broker_reply(error) {
-        Some((code, text)) => BrokerError::Refused(HINTS.of_request(operation, code, text).reason().to_owned()),
-        None => request_error(error, operation),
     }
 }
 

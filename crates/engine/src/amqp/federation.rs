@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dayfly_amqp::{Argument, FEDERATION_WARNING, FORWARDING_HEADERS, Names};
+use dayfly_amqp::{Argument, FORWARDING_HEADERS, Names};
 use futures_util::StreamExt;
 use lapin::Channel;
 use lapin::message::Delivery;
 use lapin::options::{BasicConsumeOptions, QueueDeclareOptions};
 use lapin::types::FieldTable;
 use tokio::time::timeout;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use super::doctor::{close, exchange, inspect_queue, publish, with_channel, with_timeout};
 use super::endpoint::Endpoint;
@@ -68,14 +68,13 @@ async fn listen(channel: &Channel, names: &Names) -> Result<bool, BrokerError> {
     Ok(timeout(LISTEN, found).await.unwrap_or(false))
 }
 
-/// Logs a warning and leaves a record on the broker if `delivery` came from another broker.
-pub(super) fn report_if_forwarded(shared: &Arc<AmqpContext>, delivery: &Delivery) {
+/// Leaves a record on the broker if `delivery` came from another broker.
+pub(super) fn record_if_forwarded(shared: &Arc<AmqpContext>, delivery: &Delivery) {
     let now_if_due = |last: u64| Some(system_now_ms()).filter(|now| now.abs_diff(last) >= REPORT_EVERY_MS);
     let reported_ms = &shared.federation_reported_ms;
     if !is_forwarded(delivery) || reported_ms.try_update(Ordering::Relaxed, Ordering::Relaxed, now_if_due).is_err() {
         return;
     }
-    warn!("{FEDERATION_WARNING}");
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
         if let Err(error) = with_timeout(&shared.endpoint, record(&shared)).await {
@@ -87,8 +86,8 @@ pub(super) fn report_if_forwarded(shared: &Arc<AmqpContext>, delivery: &Delivery
 /// The record is a message rather than the queue itself, because inspecting a queue delays its
 /// expiry.
 async fn record(shared: &AmqpContext) -> Result<(), BrokerError> {
-    let (connection, queue) = (shared.publishing.take().await?, shared.names.federated());
-    let channel = connection.channel().await?;
+    let (mut connection, queue) = (shared.publishing.take().await?, shared.names.federated());
+    let channel = connection.channel().await.broker_context(|| "opening a channel".to_owned())?;
     let limits = [("x-max-length", 1), ("x-message-ttl", RECORD_MS), ("x-expires", RECORD_MS)];
     let arguments = table(&limits.map(|(name, limit)| (name, Argument::Number(limit))));
     declare(&channel, &queue, arguments).await?;

@@ -18,6 +18,7 @@ use crate::broker::BrokerError;
 const GREETING_BYTES_MAX: usize = 1 << 16;
 
 /// A broker's product and version.
+#[derive(Clone, Default)]
 pub(super) struct Greeting {
     pub(super) product: String,
     pub(super) version: String,

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use dayfly_amqp::DeliveryLimit;
+use dayfly_amqp::session::BrokerAddress;
 use futures_util::{FutureExt, Stream, StreamExt};
 use lapin::{Channel, Connection};
 use tokio::sync::{Mutex, OnceCell};
@@ -13,8 +13,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::LINKS_MAX;
 use super::endpoint::Endpoint;
-use super::error::BrokerContext;
-use crate::broker::{BrokerError, PROBE_MAX};
+use super::greeting::Greeting;
+use crate::broker::{BoxFuture, BrokerError};
+
+/// How long a connection has to show that it is alive.
+const PROBE_MAX: Duration = Duration::from_secs(2);
 
 /// A set of broker connections that are all used for publishing or all for consuming.
 pub(super) struct Pool {
@@ -36,15 +39,11 @@ struct PooledConnection {
     endpoint: Arc<Endpoint>,
     /// The index of the connection's node in `endpoint`.
     node: usize,
-    /// Whether the cluster's shared queues were declared on this connection and have not been found
-    /// missing since.
-    declared: AtomicBool,
     /// Whether a request on this connection has timed out.
     timed_out: AtomicBool,
     alarm: std::sync::Mutex<BlockedMonitor>,
-    /// The queue delivery limit that means "unlimited", which depends on the RabbitMQ version. It
-    /// is cached per connection, because the broker may be upgraded between two connections.
-    unlimited: OnceCell<DeliveryLimit>,
+    /// It is cached per connection, because the broker may be upgraded between two connections.
+    greeting: OnceCell<Greeting>,
 }
 
 /// Tracks why the broker is blocking a connection, such as for a memory or disk alarm.
@@ -74,9 +73,10 @@ impl BlockedMonitor {
 
 /// A handle to a pooled connection. It counts towards the number of users that the connection may
 /// have.
-#[derive(Clone)]
 pub(super) struct ConnectionHandle {
     shared: Arc<PooledConnection>,
+    /// The channel that has proved the connection to be alive. Using it saves a round trip.
+    probed: Option<Channel>,
 }
 
 /// Polling interval for a connection's blocked or closed status.
@@ -93,8 +93,7 @@ pub(super) async fn until_blocked(mut reason: impl FnMut() -> Option<String>) ->
     }
 }
 
-/// A replica uses one channel per connection, and briefly a second one to check that the connection
-/// is alive.
+/// A replica uses one channel per connection, and a second one while it reads the broker log.
 const CHANNELS_PER_LINK: usize = 2;
 
 impl Pool {
@@ -102,17 +101,14 @@ impl Pool {
         Self { endpoint, connections: Mutex::default() }
     }
 
-    /// Returns the broker's reason if any connection in the pool is blocked.
-    pub(super) async fn blocked(&self) -> Option<String> {
-        self.connections.lock().await.live.iter().find_map(|shared| shared.blocked())
-    }
-
     /// Returns a handle to a live connection. An existing connection may have died during a freeze,
     /// so it is probed first and replaced if it does not respond.
     pub(super) async fn take(&self) -> Result<ConnectionHandle, BrokerError> {
         loop {
-            let (handle, fresh) = self.take_any().await?;
-            if fresh || matches!(timeout(PROBE_MAX, handle.probe()).await, Ok(Ok(()))) {
+            let (shared, is_new) = self.take_any().await?;
+            let probed = if is_new { None } else { timeout(PROBE_MAX, shared.probe()).await.ok().flatten() };
+            let handle = ConnectionHandle { shared, probed };
+            if is_new || handle.probed.is_some() {
                 return Ok(handle);
             }
             if handle.blocked().is_none() {
@@ -121,26 +117,9 @@ impl Pool {
         }
     }
 
-    /// Like [`Pool::take`], but also returns the channel that proved an existing connection to be
-    /// alive. Using it saves two round trips each time a replica wakes.
-    pub(super) async fn take_probed(&self) -> Result<(ConnectionHandle, Option<Channel>), BrokerError> {
-        loop {
-            let (handle, fresh) = self.take_any().await?;
-            if fresh {
-                return Ok((handle, None));
-            }
-            if let Ok(Ok(channel)) = timeout(PROBE_MAX, handle.unless_closed(handle.channel())).await {
-                return Ok((handle, Some(channel)));
-            }
-            if handle.blocked().is_none() {
-                handle.mark_dead();
-            }
-        }
-    }
-
-    /// Returns a handle to a connection, and whether the connection is new. Blocked connections are
+    /// Returns a connection, and whether it is new. Blocked connections are
     /// skipped, because the broker reads no requests from them.
-    async fn take_any(&self) -> Result<(ConnectionHandle, bool), BrokerError> {
+    async fn take_any(&self) -> Result<(Arc<PooledConnection>, bool), BrokerError> {
         let requested_at = Instant::now();
         let mut connections = self.connections.lock().await;
         // Drop dead connections, and blocked ones that no replica uses. Otherwise every connection
@@ -152,7 +131,7 @@ impl Pool {
             shared.blocked().is_none() && Arc::strong_count(shared) <= links_max(&shared.connection)
         };
         if let Some(shared) = connections.live.iter().find(has_room) {
-            return Ok((ConnectionHandle { shared: Arc::clone(shared) }, false));
+            return Ok((Arc::clone(shared), false));
         }
         if let Some((at, error)) = &connections.failed
             && *at > requested_at
@@ -161,14 +140,12 @@ impl Pool {
         }
         match self.endpoint.on_any_node(|node| self.endpoint.connect_to(node)).await {
             Ok((connection, node)) => {
-                let (declared, timed_out) = (AtomicBool::new(false), AtomicBool::new(false));
-                let (alarm, unlimited) = (BlockedMonitor::of(&connection).into(), OnceCell::new());
+                let (alarm, (timed_out, greeting)) = (BlockedMonitor::of(&connection).into(), Default::default());
                 let endpoint = Arc::clone(&self.endpoint);
-                let shared =
-                    Arc::new(PooledConnection { connection, endpoint, node, declared, timed_out, alarm, unlimited });
+                let shared = Arc::new(PooledConnection { connection, endpoint, node, timed_out, alarm, greeting });
                 connections.live.push(Arc::clone(&shared));
                 connections.failed = None;
-                Ok((ConnectionHandle { shared }, true))
+                Ok((shared, true))
             }
             Err(error) => {
                 connections.failed = Some((Instant::now(), error.clone()));
@@ -195,66 +172,42 @@ impl PooledConnection {
     fn blocked(&self) -> Option<String> {
         self.alarm.lock().unwrap_or_else(PoisonError::into_inner).reason(&self.connection)
     }
-}
 
-impl ConnectionHandle {
-    pub(super) async fn channel(&self) -> Result<Channel, BrokerError> {
-        self.shared.connection.create_channel().await.broker_context(|| "opening a channel".to_owned())
-    }
-
-    /// Returns the channel from [`Pool::take_probed`], or else a new one.
-    pub(super) async fn channel_or(&self, probed: Option<Channel>) -> Result<Channel, BrokerError> {
-        match probed {
-            Some(channel) => Ok(channel),
-            None => self.channel().await,
-        }
-    }
-
-    /// Returns the delivery limit that means "unlimited" on this broker. The first call opens a
-    /// second socket to read the broker's version, which lapin does not expose.
-    pub(super) async fn unlimited(&self, endpoint: &Endpoint) -> Result<DeliveryLimit, BrokerError> {
-        let read = async || endpoint.greeting().await.map(|greeting| greeting.unlimited());
-        self.shared.unlimited.get_or_try_init(read).await.copied()
-    }
-
-    /// Checks that the connection is alive by opening and closing a channel.
-    pub(super) async fn probe(&self) -> Result<(), BrokerError> {
-        let round_trip = async {
-            let channel = self.channel().await?;
-            let _ = channel.close(lapin::protocol::constants::REPLY_SUCCESS, "done".into()).await;
-            Ok(())
-        };
-        self.unless_closed(round_trip).await
-    }
-
-    /// Runs a request while watching the connection's status, because a request made while lapin
+    /// Opens a channel while watching the connection's status, because a request made while lapin
     /// closes a broken connection may never complete.
-    async fn unless_closed<T>(
-        &self,
-        round_trip: impl Future<Output = Result<T, BrokerError>>,
-    ) -> Result<T, BrokerError> {
+    async fn probe(&self) -> Option<Channel> {
         let closed = async {
-            while self.shared.connection.status().connected() {
+            while self.connection.status().connected() {
                 sleep(POLL_INTERVAL).await;
             }
-            Err(BrokerError::Unreachable("the connection was closed".to_owned()))
         };
         tokio::select! {
             biased;
-            outcome = round_trip => outcome,
-            error = closed => error,
+            channel = self.connection.create_channel() => channel.ok(),
+            () = closed => None,
         }
+    }
+}
+
+impl ConnectionHandle {
+    pub(super) fn channel(&mut self) -> BoxFuture<'static, Result<Channel, lapin::Error>> {
+        let shared = Arc::clone(&self.shared);
+        match self.probed.take() {
+            Some(channel) => Box::pin(std::future::ready(Ok(channel))),
+            None => Box::pin(async move { shared.connection.create_channel().await }),
+        }
+    }
+
+    /// Returns the broker's product and version. The first call opens a second socket to read them,
+    /// since lapin does not expose them.
+    pub(super) async fn greeting(&self) -> Result<Greeting, BrokerError> {
+        self.shared.greeting.get_or_try_init(|| self.shared.endpoint.greeting()).await.cloned()
     }
 
     /// Returns the broker's reason if it is blocking this connection. A blocked connection cannot
     /// be probed, so only heartbeats detect its failure.
     pub(super) fn blocked(&self) -> Option<String> {
         self.shared.blocked()
-    }
-
-    /// Waits until the broker blocks this connection, and returns the reason.
-    pub(super) async fn until_blocked(&self) -> String {
-        until_blocked(|| self.blocked()).await
     }
 
     /// Marks the connection as dead, so that the pool no longer hands it out.
@@ -268,17 +221,7 @@ impl ConnectionHandle {
         self.shared.endpoint.leave_node(self.shared.node);
     }
 
-    /// Returns the `host:port` of the connection's node.
-    pub(super) fn address(&self) -> &str {
-        &self.shared.endpoint.nodes[self.shared.node].address
-    }
-
-    /// Returns whether the cluster's shared queues must still be declared on this connection.
-    pub(super) fn needs_declaring(&self) -> bool {
-        !self.shared.declared.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn note_declared(&self, declared: bool) {
-        self.shared.declared.store(declared, Ordering::Relaxed);
+    pub(super) fn address(&self) -> BrokerAddress {
+        self.shared.endpoint.nodes[self.shared.node].describe()
     }
 }

@@ -2,8 +2,8 @@
 //! can allow each operation in general, and still reject the arguments that a replica uses.
 
 use super::doctor::{TEMPORARY_MS, purge};
-use super::{AmqpBroker, AmqpConfig};
-use crate::broker::{Attachment, Broker, BrokerError};
+use super::{AmqpBroker, AmqpClient, AmqpConfig};
+use crate::broker::{Attachment, BrokerError};
 
 const REPLICA: &str = "doctor";
 /// How much of the cluster's name starts the temporary one, so that the same permissions apply.
@@ -20,11 +20,9 @@ pub(super) async fn rehearse(config: &AmqpConfig, random: u32) -> Result<(), Bro
 
 async fn start_and_stop(config: &AmqpConfig) -> Result<(), BrokerError> {
     let broker = AmqpBroker::new(config.clone())?;
-    let link = broker.attach(Attachment { name: REPLICA.to_owned(), retention_ms: TEMPORARY_MS }).await?;
-    if config.log_bytes > 0 {
-        let mut reader = broker.read_log().await?;
-        while reader.next().await?.is_some() {}
-    }
-    link.retire().await;
+    let attachment = Attachment { name: REPLICA.to_owned(), retention_ms: TEMPORARY_MS };
+    let mut client = AmqpClient::connect(&broker, attachment).await?;
+    client.read_log().await?;
+    client.retire().await;
     Ok(())
 }

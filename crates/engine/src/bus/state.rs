@@ -1,9 +1,9 @@
-//! The state behind the in-process broker's lock: queues, connections with their pending events,
-//! and delayed messages.
+//! The state behind the in-process broker's lock: queues, and connections with their pending
+//! events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dayfly_common::memory_broker::{QueuedMessage, Route, Source};
@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use super::{BusConfig, BusStats, Faults};
 use crate::broker::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, BrokerError, Delivery, LinkEvent};
 use crate::contract::{Frame, Receipt, Verdict};
-use crate::world::{Rng, VirtualClock};
+use crate::world::Rng;
 
 type Name = Arc<str>;
 /// The in-memory broker's queues, keyed by replica name.
@@ -30,11 +30,7 @@ struct BusConnection {
     receipts: Vec<Receipt>,
 }
 
-pub(super) enum BusClock {
-    /// Monotonic time since the bus was created, so that a wall clock jump cannot expire inboxes.
-    Monotonic(Instant),
-    Virtual(VirtualClock),
-}
+type BusClock = Box<dyn Fn() -> Duration + Send>;
 
 pub(super) struct BusState {
     clock: BusClock,
@@ -45,10 +41,6 @@ pub(super) struct BusState {
     /// Errors of closed connections, kept until each has been reported to its replica.
     ended: BTreeMap<LinkId, BrokerError>,
     next_link: u64,
-    /// Delayed messages, keyed by due time and then by publish order.
-    delayed: BTreeMap<(Duration, u64), (Route<Name>, QueuedMessage<Bytes>)>,
-    next_sequence: u64,
-    stats: BusStats,
 }
 
 impl BusState {
@@ -61,29 +53,20 @@ impl BusState {
             links: BTreeMap::new(),
             ended: BTreeMap::new(),
             next_link: 0,
-            delayed: BTreeMap::new(),
-            next_sequence: 0,
-            stats: BusStats::default(),
         }
     }
 
     fn now(&self) -> Duration {
-        match &self.clock {
-            BusClock::Monotonic(since) => since.elapsed(),
-            BusClock::Virtual(clock) => Duration::from_millis(clock.now_ms()),
-        }
+        (self.clock)()
     }
 
     pub(super) fn stats(&self) -> BusStats {
         let counts = self.broker.counts();
         BusStats {
-            inboxes: self.broker.inboxes(),
-            delivered: counts.delivered,
             dropped: counts.dropped,
             expired_inboxes: counts.expired_inboxes,
             log_messages: self.broker.log.span().len(),
             log_bytes: self.broker.log.body_bytes(),
-            ..self.stats
         }
     }
 
@@ -170,25 +153,12 @@ impl BusState {
         if !self.has_inbox(id, name) {
             return;
         }
-        self.release_delayed();
-        let mut receipts = Vec::with_capacity(frames.len());
-        for frame in frames {
-            self.stats.published += 1;
-            self.stats.published_bytes += frame.body.len() as u64;
-            let receipt = Receipt { id: frame.id, verdict: self.publish_one(frame) };
-            self.stats.unroutable += u64::from(receipt.verdict == Verdict::Unroutable);
-            self.stats.failed += u64::from(receipt.verdict == Verdict::Failed);
-            receipts.push(receipt);
-        }
+        let mut receipts = frames.into_iter().map(|it| Receipt { id: it.id, verdict: self.publish_one(it) }).collect();
         if let Some(link) = self.links.get_mut(name) {
             link.receipts.append(&mut receipts);
             link.wake.notify_one();
         }
         self.wake_ready();
-        if !self.delayed.is_empty() {
-            // Wake all connections so that they reset their timers for the delayed messages.
-            self.links.values().for_each(|link| link.wake.notify_one());
-        }
     }
 
     fn publish_one(&mut self, frame: Frame) -> Verdict {
@@ -200,48 +170,12 @@ impl BusState {
         let route = Route::from(&frame.route).map(Name::from);
         let expires = frame.ttl_ms.map(|ttl_ms| now + Duration::from_millis(ttl_ms.into()));
         let message = QueuedMessage::new(Bytes::from(frame.body), expires);
-        let outcome = self.broker.publish(&route, &message, now, |inbox| {
-            let Faults { drop, duplicate, delay, delay_ms_max, .. } = self.faults;
-            if self.rng.happens(drop) {
-                return 0;
-            }
-            let copies = if self.rng.happens(duplicate) { 2 } else { 1 };
-            if delay_ms_max == 0 || !self.rng.happens(delay) {
-                return copies;
-            }
-            let due = now + Duration::from_millis(1 + self.rng.below(delay_ms_max));
-            for _ in 0..copies {
-                let to = inbox.map_or_else(|| route.clone(), |name| Route::One(Arc::clone(name)));
-                self.delayed.insert((due, self.next_sequence), (to, message.clone()));
-                self.next_sequence += 1;
-            }
-            0
-        });
+        let copies = |_: Option<&Name>| match self.rng.happens(self.faults.drop) {
+            true => 0,
+            false => 1 + usize::from(self.rng.happens(self.faults.duplicate)),
+        };
+        let outcome = self.broker.publish(&route, &message, now, copies);
         if fails { Verdict::Failed } else { outcome.into() }
-    }
-
-    /// Returns the time at which the next delayed message is due.
-    pub(super) fn next_due(&self) -> Option<Duration> {
-        self.delayed.keys().next().map(|(due, _)| *due)
-    }
-
-    /// Returns the time until the next delayed message is due. Returns `None` if there is none, or
-    /// if the clock is virtual and the caller polls explicitly.
-    pub(super) fn until_due(&self) -> Option<Duration> {
-        let due = self.next_due().filter(|_| matches!(self.clock, BusClock::Monotonic(_)));
-        due.map(|due| due.saturating_sub(self.now()))
-    }
-
-    /// Enqueues the delayed messages that are due.
-    pub(super) fn release_delayed(&mut self) {
-        let now = self.now();
-        while let Some(entry) = self.delayed.first_entry().filter(|entry| entry.key().0 <= now) {
-            let (to, message) = entry.remove();
-            // Ignore the outcome. The publisher already has its confirm for this delayed frame, so
-            // a rejection by a full queue acts like any other simulated message loss.
-            self.broker.publish(&to, &message, now, |_| 1);
-        }
-        self.wake_ready();
     }
 
     /// Returns the next pending event of a connection, if any.
@@ -249,7 +183,6 @@ impl BusState {
         if let Some(error) = self.ended.remove(&id) {
             return Some(LinkEvent::Broken(error));
         }
-        self.release_delayed();
         let now = self.now();
         let link = self.links.get_mut(name).filter(|link| link.id == id)?;
         if !link.receipts.is_empty() {
@@ -265,7 +198,6 @@ impl BusState {
             bytes += message.body.len();
             deliveries.push(Delivery { tag, source, body: message.body, redelivered: message.redelivered });
         }
-        self.stats.delivered_bytes += bytes as u64;
         (!deliveries.is_empty()).then_some(LinkEvent::Delivered(deliveries))
     }
 }

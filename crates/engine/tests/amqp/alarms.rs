@@ -71,20 +71,21 @@ async fn blocked_publish_is_confirmed_after_alarm_clears() {
     let mut b = timeout(TIMEOUT, cluster.attach("b")).await.expect("in time");
     publish_until_blocked(&mut b, frame(200, one("a"), b"from b")).await;
     timeout(TIMEOUT, b.link.detach()).await.expect("in time");
-    let b = timeout(TIMEOUT, cluster.attach("b")).await.expect("in time");
-    // Reading the broker log or inspecting the broker fails with an error instead of hanging.
-    let log = timeout(TIMEOUT, dayfly_engine::Broker::read_log(&cluster.broker)).await.expect("in time");
-    assert!(matches!(log.err(), Some(BrokerError::Unreachable(reason)) if reason.contains("memory")));
+    let mut b = timeout(TIMEOUT, cluster.attach("b")).await.expect("in time");
+    // Inspecting the broker fails with an error instead of hanging.
     let inspection = timeout(TIMEOUT, dayfly_engine::amqp::inspect(&cluster.config)).await.expect("in time");
     assert!(matches!(inspection.err(), Some(BrokerError::Unreachable(reason)) if reason.contains("memory")));
+    // A read of the broker log begins with a publish, so it finishes only after the alarm.
+    let mut reading = Box::pin(async move { b.link.client.read_log().await });
+    assert!(timeout(QUIET_PERIOD, &mut reading).await.is_err());
     alarm.clear().await;
+    assert!(timeout(TIMEOUT, reading).await.expect("in time").is_ok());
 
     assert_eq!(a.receipts(1).await, [Receipt { id: 100, verdict: Verdict::Confirmed }]);
     let mut bodies = vec![a.bodies(1).await.remove(0)];
     bodies.extend(a.drain_deliveries().await.into_iter().map(|delivery| delivery.body.to_vec()));
     assert_eq!(bodies.iter().filter(|body| *body == b"meanwhile").count(), 1, "{bodies:?}");
     assert_eq!(a.link.blocked(), None);
-    drop(b);
     cluster.purge(&["a", "b"]).await;
 }
 

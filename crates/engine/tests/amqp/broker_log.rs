@@ -1,9 +1,10 @@
 //! Tests the broker log, a RabbitMQ stream of all frames published to `Route::Everyone` or
 //! `Route::Log`.
 
+use dayfly_amqp::LogCursor;
+use dayfly_engine::amqp::session::SessionEvent;
 use dayfly_engine::broker::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX};
 use dayfly_engine::contract::{Route, Verdict};
-use dayfly_engine::{Broker, BrokerError};
 
 use crate::amqp::rig::{AmqpTestCluster, one};
 
@@ -12,24 +13,24 @@ const LOG_BYTES: u64 = 64 << 20;
 /// Returns all message bodies in the broker log, and checks that each batch is within the size
 /// limits.
 async fn read_entire_log(cluster: &AmqpTestCluster) -> Vec<Vec<u8>> {
-    let mut reader = cluster.broker.read_log().await.expect("it opens");
-    let mut all = Vec::new();
-    while let Some(batch) = reader.next().await.expect("the next batch is readable") {
-        let bytes: usize = batch.iter().map(|body| body.len()).sum();
-        assert!(!batch.is_empty() && batch.len() <= BATCH_MESSAGES_MAX);
+    let (mut reader, mut all) = (cluster.attach("reader").await.link.client, Vec::new());
+    reader.link.read_log(LogCursor::OLDEST, getrandom::u64().expect("there is randomness"));
+    while let SessionEvent::LogBatch(batch, _) = reader.next().await.expect("the next batch is readable") {
+        let bytes: usize = batch.iter().map(Vec::len).sum();
+        assert!(batch.len() <= BATCH_MESSAGES_MAX);
         assert!(batch.len() == 1 || bytes <= BATCH_BYTES_MAX, "{bytes}");
-        all.extend(batch.into_iter().map(|body| body.to_vec()));
+        all.extend(batch);
     }
-    assert_eq!(reader.next().await, Ok(None));
+    reader.retire().await;
     all
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-async fn reading_disabled_log_is_an_error() {
+async fn disabled_log_is_empty() {
     let cluster = AmqpTestCluster::new("log-none").await;
-    let Err(BrokerError::Refused(reason)) = cluster.broker.read_log().await else { panic!("there is no log") };
-    assert!(reason.contains("no broker log"), "{reason}");
+    assert!(read_entire_log(&cluster).await.is_empty());
+    cluster.purge(&[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -71,11 +72,16 @@ async fn reader_skips_messages_published_after_opening() {
     let cluster = AmqpTestCluster::with("log-end", |config| config.log_bytes = LOG_BYTES).await;
     let mut a = cluster.attach("a").await;
     assert_eq!(a.publish(Route::Log, b"before").await, Verdict::Confirmed);
-    let mut reader = cluster.broker.read_log().await.expect("it opens");
+    let mut reader = cluster.attach("b").await.link.client;
+    reader.link.read_log(LogCursor::OLDEST, 1);
+    // The first batch shows that the reader has found the end of the log.
+    let SessionEvent::LogBatch(mut bodies, _) = reader.next().await.expect("it reads") else { panic!("no batch") };
     assert_eq!(a.publish(Route::Log, b"after").await, Verdict::Confirmed);
-    let batch = reader.next().await.expect("it reads").expect("there is one");
-    assert_eq!(batch, [&b"before"[..]]);
-    assert_eq!(reader.next().await, Ok(None));
+    while let SessionEvent::LogBatch(batch, _) = reader.next().await.expect("it reads") {
+        bodies.extend(batch);
+    }
+    assert_eq!(bodies, [b"before"]);
+    reader.retire().await;
     assert_eq!(read_entire_log(&cluster).await, [&b"before"[..], b"after"]);
     cluster.purge(&["a"]).await;
 }

@@ -6,12 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use dayfly_engine::BrokerError;
-use dayfly_engine::contract::{Frame, Route, Verdict};
+use dayfly_engine::contract::{Config, Frame, Route, Verdict};
+use dayfly_engine::{AmqpBroker, BrokerError, Limits, Replica, ReplicaOptions, Runtime, SystemWorld};
+use dayfly_test_support::poll::eventually;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::amqp::rig::{AmqpTestCluster, QUIET_PERIOD, TIMEOUT, one, url};
+use crate::guest;
+use crate::replica::increment;
 
 /// When a message with this body passes through a connection, the proxy stops forwarding that
 /// connection's data in the direction in which the message was travelling.
@@ -112,7 +115,7 @@ async fn liveness_check_detects_dead_connection() {
     assert!(b.drain_deliveries().await.is_empty());
     b.link.probe().await;
     let error = b.broken().await;
-    assert!(matches!(&error, BrokerError::Unreachable(reason) if reason.contains("liveness check")), "{error}");
+    assert!(matches!(&error, BrokerError::Unreachable(reason) if reason.contains("2000 ms")), "{error}");
     // A second liveness check on the broken connection must not block.
     b.link.probe().await;
     assert_eq!(a.publish(one("b"), b"2").await, Verdict::Confirmed);
@@ -179,4 +182,34 @@ async fn heartbeat_timeout_triggers_redelivery() {
     let mut b = proxied.attach("b").await;
     assert_eq!(b.bodies(1).await, [b"held by the dead"]);
     direct.purge(&["a", "b"]).await;
+}
+
+/// Uses a single-threaded runtime, so that blocking the test also blocks the replica, as SIGSTOP
+/// would.
+#[tokio::test(flavor = "current_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
+async fn connection_is_checked_after_process_pause() {
+    const STOP: Duration = Duration::from_secs(5);
+    let proxy = BlackholeProxy::start().await;
+    let cluster = AmqpTestCluster::with("pause", |config| config.url = proxy.url()).await;
+    let runtime = Runtime::new(&guest::replica_component(), Limits { instances: 1, ..Limits::default() });
+    let broker = Arc::new(AmqpBroker::new(cluster.config.clone()).expect("the configuration is valid"));
+    let options = ReplicaOptions::standing(Config { bootstrap_ms: 0, ..guest::config(&cluster.config.cluster, "a") });
+    let a = Replica::start(&runtime.expect("it compiles"), broker, SystemWorld, options).await.expect("it starts");
+    assert_eq!(increment(&a).await.status, 200);
+
+    std::thread::sleep(STOP);
+    assert_eq!(increment(&a).await.status, 200);
+    assert_eq!((a.report().freeze_gaps, a.traffic().reconnections), (1, 0));
+
+    proxy.silence();
+    std::thread::sleep(STOP);
+    // The missing confirms and heartbeats would be noticed only later, and for other reasons.
+    let mut reports = a.watch();
+    let reason = reports.wait_for(|it| it.unlinked.is_some()).await.expect("it runs").unlinked.clone();
+    assert!(reason.as_ref().is_some_and(|reason| reason.contains("2000 ms")), "{reason:?}");
+    eventually("it makes another link", async || a.traffic().reconnections == 1).await;
+    assert_eq!(increment(&a).await.status, 200);
+    a.kill();
+    cluster.purge(&["a"]).await;
 }

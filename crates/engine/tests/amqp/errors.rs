@@ -3,9 +3,10 @@
 
 use dayfly_engine::amqp::{self, AmqpConfig, Flaw, QueueType};
 use dayfly_engine::contract::{Route, Verdict};
-use dayfly_engine::{AmqpBroker, Attachment, Broker, BrokerError};
+use dayfly_engine::{AmqpBroker, Attachment, BrokerError};
 use tokio::net::TcpListener;
 
+use crate::amqp::link::Attach;
 use crate::amqp::rig::{
     AmqpTestCluster, AmqpTestPeer, BROKER, RETENTION_MS, cluster_name, rabbitmqctl, required_env, url,
 };

@@ -7,6 +7,7 @@ use dayfly_engine::BrokerError;
 use dayfly_engine::contract::{Route, Verdict};
 use tokio::time::sleep;
 
+use crate::amqp::link::Attach;
 use crate::amqp::rig::{AmqpTestCluster, TIMEOUT, one};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -19,9 +20,7 @@ async fn inbox_buffers_messages_while_detached() {
     assert_eq!(a.publish(one("b"), b"2").await, Verdict::Confirmed);
     let mut b = cluster.attach("b").await;
     assert_eq!(b.link.backlog(), 2);
-    // The backlog is available as soon as `attach` returns, so a waking replica can drain its inbox
-    // without waiting.
-    assert!(b.link.try_next().is_some());
+    assert_eq!(b.bodies(2).await, [b"1", b"2"]);
     cluster.purge(&["a", "b"]).await;
 }
 
@@ -119,7 +118,7 @@ async fn later_connection_takes_over_inbox() {
         async move {
             let attachment =
                 dayfly_engine::Attachment { name: "b".to_owned(), retention_ms: crate::amqp::rig::RETENTION_MS };
-            dayfly_engine::Broker::attach(&other, attachment).await
+            other.attach(attachment).await
         }
     });
     assert_eq!(earlier.broken().await, BrokerError::TakenOver);

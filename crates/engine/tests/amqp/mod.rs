@@ -8,6 +8,7 @@ mod broker_log;
 mod dead_connections;
 mod errors;
 mod inboxes;
+mod link;
 mod nodes;
 mod quorum;
 mod replicas;

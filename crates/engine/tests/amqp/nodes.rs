@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use dayfly_engine::amqp::{self, AmqpBroker, AmqpConfig, Flaw, QueueType};
 use dayfly_engine::contract::{Route, Verdict};
-use dayfly_engine::{Attachment, Broker, BrokerError};
+use dayfly_engine::{Attachment, BrokerError};
 
+use crate::amqp::link::Attach;
 use crate::amqp::rig::{AmqpTestPeer, RETENTION_MS, cluster_name, rabbitmqctl_at, required_env};
 
 /// A Dayfly cluster that uses one queue type and can connect through any RabbitMQ node.

@@ -9,6 +9,7 @@ use dayfly_engine::{AmqpBroker, Broker, Limits, Replica, ReplicaOptions, Runtime
 
 use crate::amqp::rig::{BROKER, TIMEOUT, cluster_name, rabbitmqctl, url};
 use crate::guest;
+use crate::replica::becomes_quiet;
 
 const VISITS: &str = "/v1/data/pncounter/visits";
 
@@ -105,7 +106,7 @@ async fn replicas_converge_across_broker_restart() {
         last = increment(&a).await;
     }
     assert_eq!(last.status, 200, "{}", text(&last));
-    assert!(a.quiet(TIMEOUT).await && b.quiet(TIMEOUT).await);
+    assert!(becomes_quiet(&a).await && becomes_quiet(&b).await);
     let value = |response: Response| {
         let body = text(&response);
         let digits = body.rsplit_once(r#""value":"#).expect("it has a value").1.trim_end_matches('}').to_owned();

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use dayfly_engine::amqp::{self, AmqpBroker, AmqpConfig};
 use dayfly_engine::contract::{Frame, Receipt, Route, Verdict};
-use dayfly_engine::{Attachment, Broker, BrokerError, Delivery, Link, LinkEvent, Source};
+use dayfly_engine::{Attachment, BrokerError, Delivery, LinkEvent, Source};
 use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio::time::timeout;
+
+use crate::amqp::link::{Attach, TestLink};
 
 /// Timeout for expected events, generous enough for a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -67,7 +69,7 @@ impl AmqpTestCluster {
         AmqpTestPeer::new(self.try_attach(name, retention_ms).await.expect("it attaches"))
     }
 
-    pub async fn try_attach(&self, name: &str, retention_ms: u64) -> Result<Box<dyn Link>, BrokerError> {
+    pub async fn try_attach(&self, name: &str, retention_ms: u64) -> Result<TestLink, BrokerError> {
         self.broker.attach(Attachment { name: name.to_owned(), retention_ms }).await
     }
 
@@ -80,7 +82,7 @@ impl AmqpTestCluster {
 
 /// A broker connection, with buffers for the events that the test has not consumed yet.
 pub struct AmqpTestPeer {
-    pub link: Box<dyn Link>,
+    pub link: TestLink,
     settled: Vec<Receipt>,
     delivered: Vec<Delivery>,
     broken: Option<BrokerError>,
@@ -88,7 +90,7 @@ pub struct AmqpTestPeer {
 }
 
 impl AmqpTestPeer {
-    pub fn new(link: Box<dyn Link>) -> Self {
+    pub fn new(link: TestLink) -> Self {
         Self { link, settled: Vec::new(), delivered: Vec::new(), broken: None, next_id: 1 }
     }
 

@@ -31,10 +31,6 @@ pub struct BrokerFaultSwitches {
     pub unreachable: AtomicBool,
     /// If set, frames are still published, but their confirms are dropped.
     pub drop_confirms: AtomicBool,
-    /// If set, a liveness check breaks the connection.
-    pub fail_probe: AtomicBool,
-    /// Number of liveness checks on all connections.
-    pub probes: AtomicUsize,
     /// Number of attempts to open the broker log.
     pub log_opens: AtomicUsize,
 }
@@ -55,7 +51,6 @@ pub struct FaultyBroker {
 pub struct FaultyLink {
     inner: Box<dyn Link>,
     pub faults: Arc<BrokerFaultSwitches>,
-    pub fail_probe: bool,
 }
 
 pub fn unreachable_broker() -> BrokerError {
@@ -69,7 +64,7 @@ impl Broker for FaultyBroker {
                 return Err(unreachable_broker());
             }
             let inner = self.bus.attach(attachment).await?;
-            Ok(Box::new(FaultyLink { inner, faults: Arc::clone(&self.faults), fail_probe: false }) as Box<dyn Link>)
+            Ok(Box::new(FaultyLink { inner, faults: Arc::clone(&self.faults) }) as Box<dyn Link>)
         })
     }
 
@@ -111,9 +106,6 @@ impl Link for FaultyLink {
 
     fn next(&mut self) -> BoxFuture<'_, LinkEvent> {
         Box::pin(async move {
-            if std::mem::take(&mut self.fail_probe) {
-                return LinkEvent::Broken(unreachable_broker());
-            }
             loop {
                 match self.inner.next().await {
                     LinkEvent::Settled(_) if self.faults.drop_confirms.load(Ordering::SeqCst) => {}
@@ -123,19 +115,8 @@ impl Link for FaultyLink {
         })
     }
 
-    fn try_next(&mut self) -> Option<LinkEvent> {
-        let drop_confirms = self.faults.drop_confirms.load(Ordering::SeqCst);
-        self.inner.try_next().filter(|event| !(drop_confirms && matches!(event, LinkEvent::Settled(_))))
-    }
-
     fn backlog(&self) -> usize {
         self.inner.backlog()
-    }
-
-    fn probe(&mut self) -> BoxFuture<'_, ()> {
-        self.faults.probes.fetch_add(1, Ordering::SeqCst);
-        self.fail_probe = self.faults.fail_probe.load(Ordering::SeqCst);
-        Box::pin(std::future::ready(()))
     }
 
     fn acknowledge(&mut self, tags: &[u64]) {

@@ -20,6 +20,7 @@ use faulty_broker::{
 };
 
 use crate::guest;
+use crate::replica::becomes_quiet;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_keeps_serving_during_broker_outage() {
@@ -52,7 +53,7 @@ async fn replica_keeps_serving_during_broker_outage() {
     BrokerFaultSwitches::set(&cluster.faults().unreachable, false);
     wait_for_report(&a, |report| report.connected).await;
     wait_for_body(&b, VISITS, r#""value":2"#).await;
-    assert!(a.quiet(TIMEOUT).await);
+    assert!(becomes_quiet(&a).await);
     let traffic = a.traffic();
     assert!(traffic.reconnections == 1 && traffic.failed >= 1, "{traffic:?}");
     assert!(traffic.sent.everyone.frames >= 3 && traffic.received.inbox.bytes > 0, "{traffic:?}");
@@ -110,24 +111,17 @@ async fn replica_wakes_during_outage_and_reconnects() {
 /// Uses a single-threaded runtime, so that blocking the test also blocks the replica, as SIGSTOP
 /// would.
 #[tokio::test(flavor = "current_thread")]
-async fn connection_is_checked_after_process_pause() {
+async fn process_pause_is_counted() {
     const STOP: Duration = Duration::from_secs(5);
     let cluster = OutageCluster::new();
     let a = cluster.start("a").await;
     assert_eq!(increment(&a).await.status, 200);
-    assert_eq!((a.report().freeze_gaps, cluster.faults().probes.load(Ordering::SeqCst)), (0, 0));
+    assert_eq!(a.report().freeze_gaps, 0);
 
     std::thread::sleep(STOP);
     let stopped = wait_for_report(&a, |report| report.freeze_gaps == 1).await;
     assert!(stopped.freeze_gap_ms_max >= 2_000, "{stopped:?}");
-    assert_eq!(cluster.faults().probes.load(Ordering::SeqCst), 1);
     assert_eq!(a.traffic().reconnections, 0);
-
-    BrokerFaultSwitches::set(&cluster.faults().fail_probe, true);
-    std::thread::sleep(STOP);
-    wait_for_report(&a, |report| report.freeze_gaps == 2).await;
-    BrokerFaultSwitches::set(&cluster.faults().fail_probe, false);
-    eventually("it makes another link", async || a.traffic().reconnections == 1).await;
     assert_eq!(increment(&a).await.status, 200);
 }
 
@@ -231,7 +225,7 @@ async fn published_shares_are_not_redelivered() {
     let mut cluster = OutageCluster::new();
     let (a, b) = combine(&mut cluster).await;
     b.kill();
-    assert!(a.quiet(TIMEOUT).await, "the combiner publishes all shares");
+    assert!(becomes_quiet(&a).await, "the combiner publishes all shares");
     a.kill();
     a.ended().await;
     // Open a new connection that replaces `a` as the consumer of the queue of deltas to merge and

@@ -10,6 +10,7 @@ use dayfly_test_support::poll::eventually;
 use crate::outages::faulty_broker::{
     BrokerFaultSwitches, OutageCluster, TIMEOUT, VISITS, call, increment, request, text, wait_for_body, wait_for_report,
 };
+use crate::replica::becomes_quiet;
 
 /// A timeout that no passing test reaches.
 const LONG: Duration = Duration::from_secs(600);
@@ -126,7 +127,7 @@ async fn shutdown_with_empty_outbox_does_not_wait_for_broker() {
     let cluster = OutageCluster::new();
     let a = cluster.start("a").await;
     assert_eq!(increment(&a).await.status, 200);
-    assert!(a.quiet(TIMEOUT).await);
+    assert!(becomes_quiet(&a).await);
     cluster.start_outage("a");
     wait_for_report(&a, |report| !report.connected).await;
     tokio::time::timeout(TIMEOUT, a.leave_within(LONG)).await.expect("it does not wait");
