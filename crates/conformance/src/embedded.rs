@@ -54,18 +54,23 @@ pub fn scenarios() -> Result<Vec<ConformanceScenario>> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
+    use std::collections::BTreeSet;
 
     use super::*;
-    use crate::scenario::read_directory;
 
     #[test]
     fn all_scenario_files_are_embedded() {
-        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
-        let names = |all: Vec<ConformanceScenario>| {
-            all.into_iter().map(|scenario| (scenario.file, scenario.name)).collect::<Vec<_>>()
-        };
-        let on_disk = names(read_directory(&directory).expect("valid scenarios"));
-        assert_eq!(names(scenarios().expect("valid scenarios")), on_disk);
+        let entries = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios")).unwrap();
+        let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let on_disk: BTreeSet<_> = names.filter(|name| name.ends_with(".toml")).collect();
+        assert_eq!(Vec::from_iter(on_disk), FILES.map(|(name, _)| name));
+    }
+
+    #[test]
+    fn scenario_names_are_unique() {
+        let mut names = BTreeSet::new();
+        for scenario in scenarios().unwrap() {
+            assert!(names.insert(scenario.name.clone()), "{} is defined twice", scenario.name);
+        }
     }
 }

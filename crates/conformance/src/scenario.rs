@@ -4,10 +4,9 @@
 //!
 //! Parsing is strict: an unknown field, verb or table is an error.
 
-use std::path::{Path, PathBuf};
-use std::{fs, iter, mem};
+use std::{iter, mem};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
 use crate::control::ScenarioSettings;
@@ -86,29 +85,6 @@ struct Repeat {
 
 fn default_index() -> String {
     "i".to_owned()
-}
-
-/// Reads all scenario files in a directory, sorted by file name. Fails if a file is invalid or two
-/// scenarios have the same name.
-pub fn read_directory(directory: &Path) -> Result<Vec<ConformanceScenario>> {
-    let entries = fs::read_dir(directory)
-        .with_context(|| format!("cannot read the scenario directory {}", directory.display()))?;
-    let mut files: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?;
-    files.retain(|file| file.extension().is_some_and(|extension| extension == "toml"));
-    files.sort();
-    let mut scenarios: Vec<ConformanceScenario> = Vec::new();
-    for file in files {
-        let text = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
-        let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        for scenario in parse(&text, &name).with_context(|| format!("in {name}"))? {
-            if let Some(duplicate) = scenarios.iter().find(|other| other.name == scenario.name) {
-                bail!("the scenario {} is defined in both {} and {name}", scenario.name, duplicate.file);
-            }
-            scenarios.push(scenario);
-        }
-    }
-    ensure!(!scenarios.is_empty(), "no scenarios in {}", directory.display());
-    Ok(scenarios)
 }
 
 /// Parses the scenarios in `text`, which is the content of the file named `file`.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use dayfly_conformance::backend::Runner;
 use dayfly_conformance::executor::run_scenario;
-use dayfly_conformance::scenario::{ConformanceScenario, read_directory};
+use dayfly_conformance::scenario::ConformanceScenario;
 use dayfly_tests::difference::{KnownDifference, read_differences};
 use dayfly_tests::matrix::{self, MatrixCell, ResultMatrix};
 use dayfly_tests::native::NativeRunner;
@@ -35,7 +35,7 @@ fn main() -> Result<()> {
     // The scenarios mostly wait, so use more threads than cores.
     arguments.test_threads.get_or_insert(8);
     let directory = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let scenarios = read_directory(&directory.join("../crates/conformance/scenarios"))?;
+    let scenarios = dayfly_conformance::embedded::scenarios()?;
     let program = Arc::new(ProgramRunner::new());
     let mut runners: Vec<Arc<dyn Runner>> = vec![
         Arc::new(SteppedRunner::core()),
