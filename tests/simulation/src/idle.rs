@@ -27,7 +27,8 @@ impl IdleWrite {
 }
 
 impl SimCluster<'_> {
-    /// Returns the dots that the living replicas have seen, except those that folding has written.
+    /// Returns the dots that any replica has seen, except those that folding has written. Killed
+    /// replicas count, because their last request may reach the bucket much later.
     pub fn written_dots(&self) -> DotSet {
         let mut dots = DotSet::default();
         for store in self.stores() {
@@ -47,7 +48,7 @@ impl SimCluster<'_> {
     }
 
     fn stores(&self) -> impl Iterator<Item = &Store> {
-        self.nodes.iter().filter(|node| node.is_alive()).filter_map(|node| node.instance.store())
+        self.nodes.iter().filter_map(|node| node.instance.store())
     }
 
     /// Fails if a replica has seen more dots than the plan allows. Every entry has a dot, and so
