@@ -8,8 +8,8 @@ use bytes::Bytes;
 use dayfly_engine::contract::{Config, Request, Response};
 use dayfly_engine::world::system_now_ms;
 use dayfly_engine::{
-    Attachment, Broker, Bus, BusConfig, Faults, Grant, InvokeError, Lease, Limits, LinkEvent, Phase, Replica,
-    ReplicaOptions, Runtime, SystemWorld,
+    Attachment, Bus, BusConfig, Faults, Grant, InvokeError, Lease, Limits, LinkEvent, Phase, Replica, ReplicaOptions,
+    Runtime, SystemWorld,
 };
 
 use crate::guest;
