@@ -23,6 +23,9 @@ use crate::wit::Outcome;
 
 /// The first and the longest delay between attempts, in milliseconds. Jitter takes off up to half.
 const BACKOFF_MS: (u64, u64) = (50, 500);
+/// One request that hangs can use up the time for retries, so there are at least this many
+/// attempts.
+const ATTEMPTS_MIN: u32 = 4;
 
 /// The content of a response, and the token of a listing's next page.
 type ObjectPage = (ObjectContent, Option<String>);
@@ -43,7 +46,7 @@ struct ClientState {
     rng: Rng,
     now: Now,
     wake_at: Option<Duration>,
-    /// How long a request is repeated after transient failures.
+    /// How long a request is repeated after transient failures. With zero, it is never repeated.
     retry_timeout: Duration,
 }
 
@@ -133,13 +136,15 @@ impl ObjectClient {
 
     /// Every request is idempotent, because a key is only ever written with the same bytes.
     async fn send(&self, request: ObjectRequest, token: Option<&str>) -> Result<ObjectPage, String> {
-        let (began, mut backoff_ms) = (self.steady(), BACKOFF_MS.0);
+        let (began, mut backoff_ms, mut attempts) = (self.steady(), BACKOFF_MS.0, 0);
         loop {
             let result = self.attempt(request.clone(), token).await;
-            let deadline = began + self.state.lock().retry_timeout;
+            attempts += 1;
+            let timeout = self.state.lock().retry_timeout;
+            let may_retry = !timeout.is_zero() && (attempts < ATTEMPTS_MIN || self.steady() < began + timeout);
             match result {
                 Ok(page) => return Ok(page),
-                Err(ObjectFailure::Transient(_)) if self.steady() < deadline => {}
+                Err(ObjectFailure::Transient(_)) if may_retry => {}
                 Err(failure) => return Err(failure.describe(self, &request)),
             }
             self.sleep(Duration::from_millis(backoff_ms - self.random() % (backoff_ms / 2))).await;

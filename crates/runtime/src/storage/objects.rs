@@ -14,8 +14,8 @@ use crate::context::Context;
 
 /// How long the requests of a load or a shutdown are repeated. There is no later attempt.
 const LAST_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
-/// The same for another save, for which responses or a freeze may be waiting. Once one has failed, the
-/// next ones make a single attempt.
+/// The same for another save, for which responses or a freeze may be waiting. Once one has failed,
+/// the next ones make a single attempt.
 const SAVE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Archive = Arc<ObjectCheckpoints<ObjectClient>>;
