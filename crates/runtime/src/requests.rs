@@ -11,7 +11,7 @@ use dayfly_common::http::wait::{is_not_yet, is_read};
 use dayfly_common::http::{is_api_header, wake};
 use dayfly_common::short::may_be_stale;
 use dayfly_common::watches::{PollQueue, is_poll};
-use dayfly_driver::{FrameId, Lease, awaits_lease};
+use dayfly_driver::{FrameId, Lease, Recency, awaits_lease};
 
 use crate::cell::Shared;
 use crate::context::{Answer, Context, Phase, RequestTicket};
@@ -93,7 +93,9 @@ impl RequestQueue {
             (true, false) => self.has_caught_up && host.is_serving() && !driver.is_too_stale(clock.now()),
             (true, true) => host.can_run_tasks() && may_be_stale(method, path, headers) && driver.is_fresh(clock.now()),
         };
-        let is_recent = || !driver.is_polling() || driver.is_recent(clock.now());
+        let needs_poll =
+            || Queueing::of(&settings.confirm_rules, (method, path), headers) == Queueing::Polled(Recency::Latest);
+        let is_recent = || !driver.is_polling() || (driver.is_recent(clock.now()) && !needs_poll());
         let awaits_save = settings.confirms_stored() || host.storage.stores_every_write();
         is_plain && is_next && !awaits_save && !state.is_leaving && is_current() && is_recent()
     }
