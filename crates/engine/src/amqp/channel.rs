@@ -36,6 +36,8 @@ pub(super) struct ChannelTask {
     consumers: SelectAll<BoxStream<'static, Consumed>>,
     /// The consumers that the session has cancelled itself.
     cancelled: BTreeSet<String>,
+    /// The tag of the consumer of the broker log, if this channel has one.
+    log_consumer: Option<String>,
     /// lapin has a queue for each consumer, but the session needs the deliveries in the order of
     /// their tags. These are the latest reported tag, and the deliveries that have come too early.
     delivered: u64,
@@ -45,7 +47,7 @@ pub(super) struct ChannelTask {
 impl ChannelTask {
     pub(super) fn new(number: u16, events: UnboundedSender<TransportEvent>, shared: Arc<AmqpContext>) -> Self {
         let (published, confirms, consumers, cancelled, delivered, early) = Default::default();
-        Self { number, events, shared, published, confirms, consumers, cancelled, delivered, early }
+        Self { number, events, shared, published, confirms, consumers, cancelled, log_consumer: None, delivered, early }
     }
 
     /// Serves the channel until it fails, or until `close` or the end of `calls` closes it.
@@ -75,7 +77,7 @@ impl ChannelTask {
                 call = calls.recv() => match call {
                     Some(ChannelCall::Close) => return self.call(&channel, ChannelCall::Close).await,
                     Some(call) => self.call(&channel, call).await?,
-                    None => return channel.close(REPLY_SUCCESS, "done".into()).await,
+                    None => return self.close(&channel).await,
                 },
                 Some(confirm) = self.confirms.next() => self.report_confirm(confirm?),
                 Some(consumed) = self.consumers.next() => self.report_consumed(consumed)?,
@@ -113,18 +115,27 @@ impl ChannelTask {
             ChannelCall::DeleteQueue(name) => _ = channel.queue_delete(name.into(), Default::default()).await?,
             ChannelCall::Prefetch(count) => channel.basic_qos(count, Default::default()).await?,
             ChannelCall::Consume { queue, consumer: tag, arguments } => {
+                self.log_consumer = arguments.iter().any(|(name, _)| name == LOG_OFFSET).then(|| tag.clone());
                 let consumer =
                     channel.basic_consume(queue.into(), tag.as_str().into(), Default::default(), table(arguments));
                 let items = consumer.await?.map(Some).chain(stream::once(ready(None)));
                 self.consumers.push(items.map(move |item| (tag.clone(), item)).boxed());
             }
             ChannelCall::Cancel(tag) => self.cancel(channel, tag).await?,
-            ChannelCall::Close => channel.close(REPLY_SUCCESS, "done".into()).await?,
+            ChannelCall::Close => self.close(channel).await?,
         }
         if has_reply {
             self.report(ChannelReport::Replied { messages: counts.messages, consumers: counts.consumers });
         }
         Ok(())
+    }
+
+    /// RabbitMQ keeps counting the consumer of a stream unless it is cancelled before the close.
+    async fn close(&mut self, channel: &Channel) -> Result<(), Error> {
+        if let Some(tag) = self.log_consumer.take() {
+            channel.basic_cancel(tag.into(), Default::default()).await?;
+        }
+        channel.close(REPLY_SUCCESS, "done".into()).await
     }
 
     /// Cancels a consumer, and reports its remaining messages, which the session requeues.
