@@ -23,6 +23,8 @@ async fn start_with_unsent_writes(cluster: &mut OutageCluster) -> (Replica, Repl
     wait_for_body(&b, "/v1/status", r#""complete":true"#).await;
     assert_eq!(increment(&a).await.status, 200);
     wait_for_body(&b, VISITS, r#""value":1"#).await;
+    // The peer can have the first write before `a` has its confirm.
+    assert!(becomes_quiet(&a).await);
     cluster.start_outage("a");
     wait_for_report(&a, |report| !report.connected).await;
     for _ in 0..2 {
