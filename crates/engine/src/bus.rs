@@ -7,7 +7,6 @@
 mod state;
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -58,12 +57,6 @@ pub struct Bus {
 fn lock(state: &Mutex<BusState>) -> MutexGuard<'_, BusState> {
     // Ignoring poisoning is safe, because no method can panic while the state is partly updated.
     state.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl fmt::Debug for Bus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Bus").field("stats", &self.stats()).finish_non_exhaustive()
-    }
 }
 
 impl Bus {
@@ -160,12 +153,6 @@ pub struct BusLink {
     wake: Arc<Notify>,
     backlog: usize,
     name: Arc<str>,
-}
-
-impl fmt::Debug for BusLink {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BusLink").field("name", &self.name).finish_non_exhaustive()
-    }
 }
 
 impl BusLink {

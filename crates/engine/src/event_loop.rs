@@ -212,8 +212,8 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Accepts a command and those that are queued behind it. Under load, a turn for each would cost
-    /// more than serving them.
+    /// Accepts a command and those that are queued behind it. Under load, a turn for each would
+    /// cost more than serving them.
     async fn accept_all(&mut self, first: LoopCommand) {
         self.accept(first);
         for _ in 1..COMMANDS_PER_TURN {
@@ -272,7 +272,8 @@ impl EventLoop {
             Control::Grant(grant) => {
                 host.grant(grant);
                 finishing.retain(|done| !done.is_closed());
-                // A late request must not reopen the invocation, since no other finish would follow.
+                // A late request must not reopen the invocation, since no other finish would
+                // follow.
                 if !finishing.is_empty() {
                     host.end_invocation();
                 }

@@ -227,7 +227,8 @@ impl RuntimeSettings {
 
     /// Returns whether `log-level` includes messages of this level.
     pub(crate) fn logs(&self, level: &str) -> bool {
-        // A native host filters the log itself, and so does a platform that runs instances on demand.
+        // A native host filters the log itself, and so does a platform that runs instances on
+        // demand.
         let default = if self.is_on_demand() || self.native.is_some() { "info" } else { "warn" };
         let rank = |level| ["off", "error", "warn"].iter().position(|it| *it == level).unwrap_or(usize::MAX);
         rank(level) <= rank(self.values.text_given(&table::LOG_LEVEL).unwrap_or(default))

@@ -29,8 +29,8 @@ use crate::{bucket, routes};
 
 /// Maximum number of passes per `poll`, so that the host can do its I/O in between.
 const PASSES_MAX: usize = 16;
-/// A `poll` begins no further pass after this time. A shorter one still counts as the broker's time,
-/// so that timeouts expire under steady load.
+/// A `poll` begins no further pass after this time. A shorter one still counts as the broker's
+/// time, so that timeouts expire under steady load.
 const LONG_WORK: Duration = Duration::from_millis(100);
 
 pub struct Parts {

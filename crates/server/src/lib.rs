@@ -1,7 +1,8 @@
 //! The HTTP server of `dayfly node`, `dayfly up` and the Lambda layer.
 //!
 //! [`HttpServer`] routes requests to a [`ReplicaBackend`], which owns the replicas. [`connection`]
-//! accepts connections and enforces their limits. [`metrics`] and [`lifecycle`] monitor the replicas.
+//! accepts connections and enforces their limits. [`metrics`] and [`lifecycle`] monitor the
+//! replicas.
 
 mod body;
 mod budget;

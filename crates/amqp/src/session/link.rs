@@ -244,7 +244,8 @@ impl SessionLink {
         self.session.as_ref()?.blocked()
     }
 
-    /// Returns why the broker does not accept messages: it blocks publishers, or a queue rejects them.
+    /// Returns why the broker does not accept messages: it blocks publishers, or a queue rejects
+    /// them.
     pub fn rejection(&self) -> Option<&str> {
         self.blocked().or(self.session.as_ref()?.outbox.is_fan_out_rejected.then_some(FAN_OUT_REJECTED))
     }

@@ -53,8 +53,8 @@ pub trait ObjectBackend: fmt::Display {
     fn random(&self) -> u64;
 }
 
-/// Returns the key of an object that tests access to the store. It looks like an expired claim for a
-/// compaction, so replicas delete it if it is left over.
+/// Returns the key of an object that tests access to the store. It looks like an expired claim for
+/// a compaction, so replicas delete it if it is left over.
 pub fn probe_key(random: u64) -> String {
     object::claim([0, random])
 }

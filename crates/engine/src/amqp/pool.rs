@@ -117,8 +117,8 @@ impl Pool {
         }
     }
 
-    /// Returns a connection, and whether it is new. Blocked connections are
-    /// skipped, because the broker reads no requests from them.
+    /// Returns a connection, and whether it is new. Blocked connections are skipped, because the
+    /// broker reads no requests from them.
     async fn take_any(&self) -> Result<(Arc<PooledConnection>, bool), BrokerError> {
         let requested_at = Instant::now();
         let mut connections = self.connections.lock().await;

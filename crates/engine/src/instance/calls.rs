@@ -1,6 +1,7 @@
 //! Lets the host runtime call an instance.
 //!
-//! After a trap, each call returns a placeholder. The event loop discards the turn that has used it.
+//! After a trap, each call returns a placeholder. The event loop discards the turn that has used
+//! it.
 
 use dayfly_runtime::replica::{
     Call, Config, Effects, FrameId, LogEnd, Part, Pass, Receipt, Replica, Reply, Request, Response, Saved, Scanned,
