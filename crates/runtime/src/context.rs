@@ -29,7 +29,7 @@ impl dayfly_driver::Host for DriverTypes {
     type Frame = Frame;
     type Body = Vec<u8>;
     type Request = RequestTicket;
-    type Answer = Answer;
+    type Answer = Waiter;
 
     fn frame_id(frame: &Frame) -> FrameId {
         frame.id
@@ -49,7 +49,7 @@ impl dayfly_driver::Host for DriverTypes {
 }
 
 /// What waits in the driver for the broker's confirm.
-pub enum Answer {
+pub enum Waiter {
     /// The response to the request with this id.
     Response(u32, PlainResponse),
     /// Is called once the replica is done with messages that the host has received.
@@ -247,12 +247,12 @@ impl Context {
                 Action::ServeAnyone(serves) => self.link.serve_anyone(serves, &self.clock),
                 Action::Publish(frames) => self.publish(frames),
                 Action::Acknowledge(tags) => self.link.acknowledge(&tags, &self.clock),
-                Action::Answer(Answer::Response(id, response)) => self.events.push_back(Event::Confirmed(id, response)),
-                Action::Answer(Answer::Delivered(notify)) => notify(),
-                Action::Unconfirmed(Answer::Response(id, response)) => {
+                Action::Answer(Waiter::Response(id, response)) => self.events.push_back(Event::Confirmed(id, response)),
+                Action::Answer(Waiter::Delivered(notify)) => notify(),
+                Action::Unconfirmed(Waiter::Response(id, response)) => {
                     self.events.push_back(Event::Unconfirmed(id, response));
                 }
-                Action::Unconfirmed(Answer::Delivered(_)) => {}
+                Action::Unconfirmed(Waiter::Delivered(_)) => {}
             }
         }
     }

@@ -7,7 +7,7 @@ use dayfly_common::http::confirm::{self, BrokerWait};
 use dayfly_driver::Disclosure;
 use serde_json::json;
 
-use crate::context::{Answer, Context};
+use crate::context::{Context, Waiter};
 use crate::event::HeldOutput;
 use crate::message::PlainResponse;
 use crate::open_requests::{OpenRequest, OpenRequests, as_replica};
@@ -133,8 +133,8 @@ impl Host {
     pub fn note_reset(&mut self) {
         self.storage.check_reset(&mut self.cx);
         let mut unsaved = Vec::new();
-        self.cx.driver.retain_responses(|answer| {
-            let Answer::Response(id, _) = answer else { return true };
+        self.cx.driver.retain_responses(|waiter| {
+            let Waiter::Response(id, _) = waiter else { return true };
             let needs_save = self.open.get(*id).is_some_and(|open| open.confirmation.is_stored);
             unsaved.extend(needs_save.then_some(*id));
             !needs_save

@@ -12,7 +12,7 @@ use dayfly_bucket_log::{LogIdentity, ObjectReply};
 use dayfly_common::http::wait::WaitOptions;
 use dayfly_driver::{Driver, Grant, Now, forget_lease};
 
-use crate::context::{Answer, Context, DriverTypes, Phase};
+use crate::context::{Context, DriverTypes, Phase, Waiter};
 pub use crate::failure::{Failure, FailureKind};
 use crate::host::Host;
 pub use crate::link::{LinkCommand, NativeLink};
@@ -119,7 +119,7 @@ impl HostRuntime {
     /// Drops the responses of cancelled requests, so that the replica need not stay awake for them.
     pub fn forget_cancelled(&mut self) {
         let Host { cx, open, .. } = &mut self.parts.host;
-        cx.driver.retain_responses(|answer| !matches!(answer, Answer::Response(id, _) if open.get(*id).is_none()));
+        cx.driver.retain_responses(|waiter| !matches!(waiter, Waiter::Response(id, _) if open.get(*id).is_none()));
     }
 
     /// Runs a read for monitoring, unless the replica is frozen. It does not keep the replica
@@ -135,7 +135,7 @@ impl HostRuntime {
     /// Passes on messages that the host has received outside the replica's connection. `notify` is
     /// called once the replica is done with them, or dropped if it freezes first.
     pub fn deliver(&mut self, bodies: Vec<Vec<u8>>, notify: impl FnOnce() + Send + 'static) {
-        self.control(|driver, now| driver.hand_in(bodies, Answer::Delivered(Box::new(notify)), now));
+        self.control(|driver, now| driver.hand_in(bodies, Waiter::Delivered(Box::new(notify)), now));
     }
 
     /// Lets the replica run for the period in `grant`, which may be an invocation.

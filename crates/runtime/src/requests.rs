@@ -14,7 +14,7 @@ use dayfly_common::watches::{PollQueue, is_poll};
 use dayfly_driver::{FrameId, Lease, Recency, awaits_lease};
 
 use crate::cell::Shared;
-use crate::context::{Answer, Context, Phase, RequestTicket};
+use crate::context::{Context, Phase, RequestTicket, Waiter};
 use crate::host::Host;
 use crate::message::{PlainResponse, header};
 use crate::open_requests::{OpenRequest, RequestKind};
@@ -267,7 +267,7 @@ fn finish(host: &mut Host, watches: &mut Watches, id: u32, response: PlainRespon
         watches.hold_long_poll(host, id, response, until);
     } else if let Some(frame) = after.filter(|_| open.confirmation.broker != BrokerWait::Never) {
         let bytes = response.body.len();
-        hold(&mut cx.driver, open.confirmation.broker, frame, Answer::Response(id, response), cx.clock.now());
+        hold(&mut cx.driver, open.confirmation.broker, frame, Waiter::Response(id, response), cx.clock.now());
         host.open.mark_applied(cx, id, None, bytes);
     } else {
         host.respond_once_stored(id, response);
