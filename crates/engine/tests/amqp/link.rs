@@ -36,7 +36,7 @@ impl TestLink {
         self.client.link.serve_anyone(serve);
     }
 
-    /// Acknowledges without the session's usual delay.
+    /// Acknowledges without the session's default delay.
     pub fn acknowledge(&mut self, tags: &[u64]) {
         self.client.link.acknowledge(tags);
         self.client.link.tick(self.client.now_ms() + 2_000);
